@@ -79,7 +79,8 @@ fn a_subscriber_who_never_reads_is_cut_off_and_delays_nobody() {
         assert_eq!(reader.answer(), format!("[message, news, {payload}]"));
     }
     assert_eq!(publisher.ask("PUBSUB NUMSUB news"), "[news, 1]");
-    let grown = cluster.nodes[1].memory_bytes("VmHWM") - before;
+    // The kernel updates the peak lazily: it can lie below an earlier reading.
+    let grown = cluster.nodes[1].memory_bytes("VmHWM").saturating_sub(before);
     println!("{} MiB more at most", grown >> 20);
     assert!(grown < 100 << 20, "{grown}");
 }
