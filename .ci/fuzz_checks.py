@@ -18,6 +18,7 @@ BEYOND_SCHEMAS = {
     "bad-min-revision": "the same",
     "bad-parameter": "the bound of a prefix counts bytes",
     "bad-ttl": "a bound of a hundred years, in any unit",
+    "bad-user": "prefixes and rules are any text to the schema",
     "bad-wait": "it goes with linearizable reads alone",
     "body-timeout": "timeout=1ms may be over before the body is there",
     "key-needs-key64": "what a client library makes of dots in a path is its own matter",

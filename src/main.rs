@@ -17,6 +17,7 @@ use clap::{CommandFactory, FromArgMatches};
 use steadfast_cli::command::{self as client, tool};
 use steadfast_cli::exit::{self, Exit};
 
+mod access;
 mod certs;
 mod config;
 mod dev;

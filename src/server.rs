@@ -23,6 +23,8 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::Instant;
 
+use crate::access::Gate;
+use crate::access::audit::Audit;
 use crate::config::{Config, Flags, container};
 use crate::directory;
 use crate::http::Server;
@@ -105,6 +107,7 @@ fn take_all_files() -> Option<u64> {
 async fn serve(config: Config, tls: Option<Tls>, files: Option<u64>) -> anyhow::Result<()> {
     let mut stop = Stop::new()?;
     outlive_hangups()?;
+    let gate = Arc::new(Gate::new(open_audit_log(&config)?));
     let http = config.http;
     let listener = TcpListener::bind(http).await.with_context(|| {
         format!("cannot listen for clients at {http}; choose another address with --http")
@@ -134,12 +137,14 @@ async fn serve(config: Config, tls: Option<Tls>, files: Option<u64>) -> anyhow::
         files.map(|files| files / 4),
     );
     tls.iter().for_each(Tls::keep_fresh);
-    let mut server = Server::start(listener, node.clone(), tls.clone(), files);
-    let plain = redis
-        .map(|(listener, _)| resp::Server::start(listener, &node, tls.clone(), None, redis_files));
+    let mut server = Server::start(listener, node.clone(), Arc::clone(&gate), tls.clone(), files);
+    let serve_redis = |listener, cluster| {
+        let port = resp::PortSettings { cluster, files: redis_files };
+        resp::Server::start(listener, &node, Arc::clone(&gate), tls.clone(), port)
+    };
+    let plain = redis.map(|(listener, _)| serve_redis(listener, None));
     let cluster = redis_cluster.map(|(listener, address)| {
-        let cluster = resp::Cluster::new(http.port(), address.port());
-        resp::Server::start(listener, &node, tls.clone(), Some(cluster), redis_files)
+        serve_redis(listener, Some(resp::Cluster::new(http.port(), address.port())))
     });
     let mut redis: Vec<_> = plain.into_iter().chain(cluster).collect();
     tracing::info!(%http, data = %data.display(), "serving");
@@ -158,6 +163,13 @@ async fn serve(config: Config, tls: Option<Tls>, files: Option<u64>) -> anyhow::
         () = shutdown(server, redis, &node) => Ok(()),
         name = stop.next() => bail!("{name} again: stopped at once, leadership not handed over"),
     }
+}
+
+fn open_audit_log(config: &Config) -> anyhow::Result<Audit> {
+    let Some(path) = &config.audit_log else { return Ok(Audit::default()) };
+    Audit::to_file(path.clone()).with_context(|| {
+format!("the audit log {} cannot be written, so the node did not start; create its folder, or give another --audit-log", path.display())
+})
 }
 
 /// Listens for Redis clients, if there is where.

@@ -124,6 +124,14 @@ pub const HANDSHAKES_INFLIGHT_MAX: usize = 64;
 pub const TOKEN_BYTES_MIN: usize = 16;
 /// Longest such token.
 pub const TOKEN_BYTES_MAX: usize = 1 << 10;
+/// Most bytes of all users and roles, which change as one entry: some thousands of users.
+pub const USERS_BYTES_MAX: usize = 512 << 10;
+/// Most bytes of the prefixes and rules of one role.
+pub const GRANT_BYTES_MAX: usize = 8 << 10;
+/// Most roles of a user, and as many passwords and tokens.
+pub const USER_ITEMS_MAX: usize = 16;
+/// Longest name of a user, a role or a token.
+pub const NAME_BYTES_MAX: usize = 64;
 /// Longest handshake message after its fixed head. It must hold [`BOOTS_KEPT_MAX`] nonces.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 /// Most accepted peer connections.
@@ -313,6 +321,9 @@ pub const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
 /// Time for a read that names none.
 pub const READ_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 
+const _: () = assert!(USERS_BYTES_MAX < TRANSACTION_BYTES_MAX);
+// A script is forwarded with the rights of its caller.
+const _: () = assert!(ENTRY_BYTES_MAX + (USER_ITEMS_MAX + 2) * GRANT_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
 const _: () = assert!(2 * (TRANSACTION_FOUND_BYTES_MAX as usize) < FRAME_BYTES_MAX);

@@ -77,6 +77,7 @@ impl Layer {
             seeds,
             zone,
             token,
+            audit_log: self.audit_log,
             tls,
             settings,
         })

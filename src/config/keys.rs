@@ -86,6 +86,12 @@ pub(crate) const KEYS: &[Key] = &[
         "what clients and nodes must know: [the token](security.md#the-token)",
     ),
     flag(
+        "audit_log",
+        "standard error",
+        "path",
+        "the file of the [audit log](security.md#audit-log)",
+    ),
+    flag(
         "tls_cert",
         "none",
         "path",

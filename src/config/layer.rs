@@ -109,6 +109,10 @@ pub(crate) struct Layer {
     #[arg(skip)]
     pub(crate) token_file: Option<PathBuf>,
 
+    /// Append who changed the cluster and who was refused to this file [default: standard error]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) audit_log: Option<PathBuf>,
+
     /// Speak TLS on all ports: this node's certificate, in PEM, with those between it and a CA behind it
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
@@ -207,6 +211,7 @@ impl Layer {
             zone: self.zone.or(below.zone),
             insecure: self.insecure.or(below.insecure),
             token_file: self.token_file.or(below.token_file),
+            audit_log: self.audit_log.or(below.audit_log),
             tls_cert: self.tls_cert.or(below.tls_cert),
             tls_key: self.tls_key.or(below.tls_key),
             tls_ca: self.tls_ca.or(below.tls_ca),

@@ -59,6 +59,8 @@ pub(crate) struct Config {
     pub(crate) zone: Option<String>,
     /// What clients and the other nodes must know.
     pub(crate) token: Token,
+    /// Where the audit log goes, if not to standard error.
+    pub(crate) audit_log: Option<PathBuf>,
     /// How to speak TLS, if at all.
     pub(crate) tls: Option<TlsSettings>,
     /// Timers, sizes and bounds.
@@ -224,6 +226,7 @@ mod tests {
             ("zone", "eu-west-1a"),
             ("insecure", "true"),
             ("token_file", token.path().to_str().expect("text")),
+            ("audit_log", "audit.jsonl"),
             ("tls_cert", "c.pem"),
             ("tls_key", "k.pem"),
             ("tls_ca", "ca.pem"),

@@ -30,6 +30,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::App;
+use super::auth::LastLogin;
 use super::body::BodyReturn;
 use super::capacity::{Client, ConnectionSlot};
 use super::client_stream::{SharedReader, TimedWriter};
@@ -53,6 +54,7 @@ pub(super) struct Asker {
     pub(super) draining: Draining,
     /// Whether everybody on the way can read what is said.
     pub(super) is_plain: bool,
+    pub(super) last_login: LastLogin,
 }
 
 /// The client has gone before it had its answer.
@@ -104,7 +106,8 @@ async fn converse(
     let ear = SharedReader::new(hears);
     let io = TokioIo::new(join(ear.clone(), TimedWriter::new(says, WRITE_TIMEOUT)));
     let draining = Draining::new(phase.clone(), Some(ear.clone()));
-    let asker = &Asker { client: Arc::clone(slot), draining, is_plain };
+    let asker =
+        &Asker { client: Arc::clone(slot), draining, is_plain, last_login: LastLogin::default() };
     let (answered_in, ear, desk) = (&phase.clone(), &ear, &BodyReturn::new());
     let service = service_fn(|request: hyper::Request<Incoming>| async move {
         let has_body = !request.body().is_end_stream();

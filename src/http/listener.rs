@@ -32,6 +32,7 @@ use super::App;
 use super::capacity::Capacity;
 use super::client_stream::SharedReader;
 use super::connection;
+use crate::access::Gate;
 use crate::tls::{ReadHalf, Tls};
 
 /// How long the head of a request may take to come, idle time before it included. Clients and balancers
@@ -100,13 +101,14 @@ impl Server {
     pub(crate) fn start(
         listener: TcpListener,
         node: Node,
+        gate: Arc<Gate>,
         tls: Option<Tls>,
         files: Option<u64>,
     ) -> Self {
         let capacity = Capacity::new(files);
         let phase = watch::Sender::default();
         let draining = Draining::new(phase.subscribe(), None);
-        let app = App::new(node, tls, draining, Arc::clone(&capacity));
+        let app = App::new(node, gate, tls, draining, Arc::clone(&capacity));
         let accepting = accept(listener, app, Arc::clone(&capacity), phase.subscribe());
         Self { accepting: spawn(accepting), capacity, phase }
     }

@@ -31,6 +31,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use steadfast_cli::api::header;
+use steadfast_raft::data::access::Need;
 use steadfast_raft::node::Node;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -61,6 +62,7 @@ pub(crate) use listener::Server;
 use metrics::Metrics;
 use routes::{Handled, Route};
 
+use crate::access::{Gate, Login};
 use crate::tls::Tls;
 
 /// Routes whose answers are about keys, as metrics name them.
@@ -73,6 +75,7 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING)
 #[derive(Clone, Debug)]
 struct App {
     node: Node,
+    gate: Arc<Gate>,
     metrics: Arc<Metrics>,
     draining: Draining,
     capacity: Arc<Capacity>,
@@ -80,8 +83,14 @@ struct App {
 }
 
 impl App {
-    fn new(node: Node, tls: Option<Tls>, draining: Draining, capacity: Arc<Capacity>) -> Self {
-        Self { node, metrics: Arc::new(Metrics::new()), draining, capacity, tls }
+    fn new(
+        node: Node,
+        gate: Arc<Gate>,
+        tls: Option<Tls>,
+        draining: Draining,
+        capacity: Arc<Capacity>,
+    ) -> Self {
+        Self { node, gate, metrics: Arc::new(Metrics::new()), draining, capacity, tls }
     }
 
     /// Answers one request, whatever happens.
@@ -124,13 +133,22 @@ impl App {
         if asker.is_plain {
             auth::check_plain(self.tls.as_ref())?;
         }
-        if !route.is_some_and(|route| route.is_open) {
-            auth::check_token(self.node.token(), request.headers())?;
+        let login = match route {
+            Some(route) if route.is_open() => None,
+            _ => auth::log_in(self, asker, route, request.headers()).await?,
+        };
+        let Some(route) = route else {
+            return Ok(routes::refusal(request.method(), request.uri()));
+        };
+        let for_user = login.as_ref().map(|it| Self { node: it.node.clone(), ..self.clone() });
+        let app = for_user.as_ref().unwrap_or(self);
+        if route.need != Need::Admin {
+            // The node checks each key.
+            return route.answer(app, asker, request).await;
         }
-        match route {
-            Some(route) => route.answer(self, asker, request).await,
-            None => Ok(routes::refusal(request.method(), request.uri())),
-        }
+        let login =
+            login.unwrap_or_else(|| Login::of_default(&self.node, asker.client.address).into());
+        Box::pin(auth::administer(app, asker, &login, route, request)).await
     }
 }
 
@@ -151,18 +169,22 @@ fn mutates(method: &Method) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
 }
 
+/// Returns what a status says of a change.
+fn outcome(status: u16) -> &'static str {
+    match status {
+        200..300 => "applied",
+        500 | 504 => "unknown",
+        _ => "not_applied",
+    }
+}
+
 /// Notes in the request's span what came of it.
 fn record(span: &tracing::Span, method: &Method, response: &Response) {
     if span.is_disabled() {
         return;
     }
     let status = response.status().as_u16();
-    let outcome = match (status, mutates(method)) {
-        (_, false) => "none",
-        (200..300, true) => "applied",
-        (500 | 504, true) => "unknown",
-        (_, true) => "not_applied",
-    };
+    let outcome = if mutates(method) { outcome(status) } else { "none" };
     if let Some(shard) = response.headers().get(header::SHARD).and_then(|shard| shard.to_str().ok())
     {
         span.record("shard", shard);

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::about::SYNTAX_ERROR;
+use crate::access::DEFAULT_USER;
 
 /// Time between two looks at who is slow.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,6 +64,8 @@ pub(super) struct Client {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Named {
     pub(super) name: Bytes,
+    /// As whom it has logged in, if it has.
+    pub(super) user: Option<String>,
     pub(super) library: Bytes,
     pub(super) library_version: Bytes,
     pub(super) protocol: u8,
@@ -244,10 +247,8 @@ impl Clients {
                 }
                 b"ADDR" => Box::new(move |it| it.address.to_string().as_bytes() == of),
                 b"LADDR" => Box::new(move |it| it.local.to_string().as_bytes() == of),
-                b"USER" if of == "default" => Box::new(|_| true),
                 b"USER" => {
-                    let of = of.escape_ascii();
-                    return Err(Failure(format!("ERR No such user '{of}'").into()));
+                    Box::new(move |it| it.named().user.as_deref().unwrap_or(DEFAULT_USER) == of)
                 }
                 b"TYPE" => Box::new(move |it| of.eq_ignore_ascii_case(it.kind().as_bytes())),
                 b"SKIPME" if of.eq_ignore_ascii_case(b"YES") => continue,
@@ -369,8 +370,9 @@ impl Client {
     fn describe(&self, now: u64, out: &mut String) {
         let Self { number, address, local, .. } = self;
         let (age, idle) = (now - self.came, now.saturating_sub(self.asked.load(Relaxed)));
-        let Named { name, library, library_version, protocol, command, subscriptions, wait } =
+        let Named { name, user, library, library_version, protocol, command, subscriptions, wait } =
             &*self.named();
+        let user = user.as_deref().unwrap_or(DEFAULT_USER);
         let [sub, psub, ssub] = subscriptions;
         let flag = match (wait, subscriptions) {
             (Wait::Waits | Wait::Ended(_), _) => 'b',
@@ -380,7 +382,7 @@ impl Client {
         writeln!(
             out,
             "id={number} addr={address} laddr={local} name={} age={} idle={} flags={flag} db=0 sub={sub} psub={psub} \
-             ssub={ssub} cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}",
+             ssub={ssub} cmd={} user={user} redir=-1 resp={protocol} lib-name={} lib-ver={}",
             name.escape_ascii(),
             age / 1_000,
             idle / 1_000,

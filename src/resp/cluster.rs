@@ -7,6 +7,7 @@ use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
 use steadfast_raft::limits;
+use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Routing, ShardRoute};
 use steadfast_raft::types::{NodeId, Slot};
 
@@ -43,7 +44,12 @@ struct Place {
 }
 
 /// Answers `CLUSTER`.
-pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
+pub(super) async fn answer(
+    port: &Port,
+    node: &Node,
+    what: &[u8],
+    words: &[Bytes],
+) -> Result<Output, Failure> {
     let Some(cluster) = port.cluster else {
         return Err(
             "ERR This instance has cluster support disabled: use the port of --redis-cluster"
@@ -63,13 +69,13 @@ pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
         },
         (b"KEYSLOT", [key]) => Output::Integer(Slot::of_bytes(key).number().into()),
         (b"COUNTKEYSINSLOT", [slot]) => {
-            let keys = keys_in(port, slot, usize::MAX).await?;
+            let keys = keys_in(node, slot, usize::MAX).await?;
             let Output::List(keys) = keys else { return Ok(keys) };
             count(keys.len())
         }
         (b"GETKEYSINSLOT", [slot, count]) => {
             let count = str::from_utf8(count).ok().and_then(|it| it.parse().ok());
-            keys_in(port, slot, count.ok_or("ERR Invalid number of keys")?).await?
+            keys_in(node, slot, count.ok_or("ERR Invalid number of keys")?).await?
         }
         (other, _) => {
             let other = other.escape_ascii();
@@ -80,13 +86,13 @@ pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
 }
 
 /// Returns up to `count` keys of a slot that is led here. It looks at all keys.
-async fn keys_in(port: &Port, slot: &[u8], count: usize) -> Result<Output, Failure> {
+async fn keys_in(node: &Node, slot: &[u8], count: usize) -> Result<Output, Failure> {
     let slot = str::from_utf8(slot).ok().and_then(|it| it.parse().ok()).and_then(Slot::new);
     let slot = slot.ok_or("ERR Invalid slot")?;
     let page = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let (mut found, mut after) = (Vec::new(), Bytes::new());
     while found.len() < count {
-        let page = match keys::search(port, &after, None, None, page).await {
+        let page = match keys::search(node, &after, None, None, page).await {
             Ok(page) => page,
             Err(failed) => return Ok(failed),
         };

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use steadfast_raft::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use super::capacity::{Held, SMALL_BYTES};
 use super::clients::{Client, Gone};
@@ -102,7 +102,11 @@ where
             // Only then: more may have come than is carried out at once.
             let told = session.tell(wire);
             wire.held.receive(parser.holds()).await?;
-            wire.read(parser.lacks(), session.told(told)).await?;
+            let read = wire.read(parser.lacks(), session.told(told));
+            match session.login_deadline() {
+                None => read.await?,
+                Some(deadline) => timeout_at(deadline, read).await.or(Err(Gone))??,
+            }
         }
     }
 }

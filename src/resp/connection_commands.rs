@@ -1,6 +1,7 @@
 //! The commands that a connection answers itself, as `COMMAND` and the manual have them.
 
 use steadfast_raft::data::Keys;
+use steadfast_raft::data::access::{Need, Permission};
 
 /// Such a command.
 #[derive(Debug)]
@@ -11,9 +12,53 @@ pub(super) struct ConnectionCommand {
     pub(super) words: &'static str,
     /// What it does, in a sentence.
     pub(super) summary: &'static str,
+    access: Access,
+}
+
+/// Who may run a command.
+#[derive(Clone, Copy, Debug)]
+struct Access {
+    group: &'static str,
+    need: Need,
+    /// The subcommands that this holds for, if not for all. The others are for administrators.
+    only: Option<&'static str>,
+}
+
+const OPEN: Access = Access { group: "connection", need: Need::Nothing, only: None };
+const CONNECTION: Access = Access { group: "connection", need: Need::Login, only: None };
+const TRANSACTION: Access = Access { group: "transaction", need: Need::Login, only: None };
+const READ: Access = Access { group: "keyspace", need: Need::Read, only: None };
+const WRITE: Access = Access { group: "keyspace", need: Need::Write, only: None };
+const PUBSUB: Access = Access { group: "pubsub", need: Need::Channel, only: None };
+const SCRIPTING: Access = Access { group: "scripting", need: Need::Read, only: None };
+const ADMIN: Access = Access { group: "admin", need: Need::Admin, only: None };
+
+impl Access {
+    const fn only(self, subcommands: &'static str) -> Self {
+        Self { only: Some(subcommands), ..self }
+    }
 }
 
 impl ConnectionCommand {
+    /// Finds one by its name, in whatever case.
+    pub(super) fn named(name: &[u8]) -> Option<&'static Self> {
+        CONNECTION_COMMANDS.iter().find(|own| name.eq_ignore_ascii_case(own.name.as_bytes()))
+    }
+
+    /// Returns the words that may come first behind its name.
+    pub(super) fn subcommands(&self) -> impl Iterator<Item = &'static str> {
+        self.words.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
+    }
+
+    /// Returns what it asks of its caller with this first word; with an empty one, what it asks at least.
+    pub(super) fn permission(&self, first: &[u8]) -> Permission {
+        let is_listed =
+            |only: &str| only.split(' ').any(|it| first.eq_ignore_ascii_case(it.as_bytes()));
+        let holds = first.is_empty() || self.access.only.is_none_or(is_listed);
+        let Access { group, need, .. } = if holds { self.access } else { ADMIN };
+        Permission::new(self.name, group, need)
+    }
+
     /// Returns which words are keys to clients that route themselves: shard channels are, too.
     pub(super) fn keys(&self) -> Keys {
         match self.name {
@@ -29,110 +74,161 @@ impl ConnectionCommand {
     }
 }
 
-const fn own(name: &'static str, words: &'static str, summary: &'static str) -> ConnectionCommand {
-    ConnectionCommand { name, words, summary }
+const fn own(
+    name: &'static str,
+    access: Access,
+    words: &'static str,
+    summary: &'static str,
+) -> ConnectionCommand {
+    ConnectionCommand { name, words, summary, access }
 }
 
 /// All of them, by name.
 pub(super) const CONNECTION_COMMANDS: &[ConnectionCommand] = &[
-    own("ASKING", "", "Does nothing: no slot is ever between two nodes."),
-    own("AUTH", "[username] password", "Shows the token, as the password of `default`."),
+    own(
+        "ACL",
+        CONNECTION.only("CAT GENPASS WHOAMI"),
+        "CAT|DELUSER|DRYRUN|GENPASS|GETUSER|LIST|LOG|SAVE|SETUSER|USERS|WHOAMI [...]",
+        "Shows and changes the users of the whole cluster.",
+    ),
+    own("ASKING", CONNECTION, "", "Does nothing: no slot is ever between two nodes."),
+    own("AUTH", OPEN, "[username] password", "Logs in, by a token or by a name and its password."),
     own(
         "CLIENT",
+        CONNECTION
+            .only("GETNAME GETREDIR ID INFO NO-EVICT NO-TOUCH REPLY SETINFO SETNAME TRACKING"),
         "GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|REPLY|SETINFO|SETNAME|TRACKING|UNBLOCK [...]",
         "Says who is connected, and ends connections.",
     ),
     own(
         "CLUSTER",
+        CONNECTION,
         "COUNTKEYSINSLOT|GETKEYSINSLOT|INFO|KEYSLOT|MYID|NODES|SHARDS|SLOTS [...]",
         "Says where slots are, at the port for clients that route themselves.",
     ),
     own(
         "COMMAND",
+        CONNECTION,
         "[COUNT|DOCS|GETKEYS|INFO|LIST [...]]",
         "Describes the commands that there are.",
     ),
     own(
         "CONFIG",
+        CONNECTION.only("GET"),
         "GET|RESETSTAT|SET [...]",
         "Returns settings that clients go by. SET changes maxmemory-policy for the whole cluster, and what counts as slow for as long as the node runs.",
     ),
-    own("DBSIZE", "", "Returns how many keys there are."),
-    own("DISCARD", "", "Gives a transaction up."),
-    own("ECHO", "message", "Returns the message."),
-    own("EXEC", "", "Carries out a transaction, unless a watched key has changed."),
-    own("FLUSHALL", "[ASYNC|SYNC]", "Deletes all keys."),
-    own("FLUSHDB", "[ASYNC|SYNC]", "Deletes all keys."),
+    own("DBSIZE", READ, "", "Returns how many keys there are."),
+    own("DISCARD", TRANSACTION, "", "Gives a transaction up."),
+    own("ECHO", CONNECTION, "message", "Returns the message."),
+    own("EXEC", TRANSACTION, "", "Carries out a transaction, unless a watched key has changed."),
+    own("FLUSHALL", WRITE, "[ASYNC|SYNC]", "Deletes all keys."),
+    own("FLUSHDB", WRITE, "[ASYNC|SYNC]", "Deletes all keys."),
     own(
         "HELLO",
+        OPEN,
         "[2|3 [AUTH username password] [SETNAME name]]",
         "Chooses the protocol's version.",
     ),
-    own("INFO", "[section ...]", "Describes the node in the words of Redis."),
-    own("KEYS", "pattern", "Returns the keys that match a pattern, 100,000 at most."),
+    own("INFO", CONNECTION, "[section ...]", "Describes the node in the words of Redis."),
+    own("KEYS", READ, "pattern", "Returns the keys that match a pattern, 100,000 at most."),
     own(
         "LATENCY",
+        ADMIN,
         "DOCTOR|GRAPH|HISTOGRAM|HISTORY|LATEST|RESET [...]",
         "Says when commands were late, and how long each takes.",
     ),
-    own("MULTI", "", "Begins a transaction."),
-    own("PING", "[message]", "Returns the message, or PONG."),
+    own("MULTI", TRANSACTION, "", "Begins a transaction."),
+    own("PING", CONNECTION, "[message]", "Returns the message, or PONG."),
     own(
         "PSUBSCRIBE",
+        PUBSUB,
         "pattern [pattern ...]",
         "Listens to all channels whose names match a pattern.",
     ),
     own(
         "PUBLISH",
+        PUBSUB,
         "channel message",
         "Sends a message to who listens to a channel, at any node, and returns how many do so at this one.",
     ),
     own(
         "PUBSUB",
+        PUBSUB,
         "CHANNELS|NUMPAT|NUMSUB|SHARDCHANNELS|SHARDNUMSUB [...]",
         "Says who listens to what.",
     ),
-    own("PUNSUBSCRIBE", "[pattern ...]", "Listens by these patterns no more, or by none."),
-    own("QUIT", "", "Closes the connection."),
-    own("RANDOMKEY", "", "Returns some key."),
-    own("READONLY", "", "Has the connection read what the node has, which may be stale."),
-    own("READWRITE", "", "Takes that back."),
-    own("RESET", "", "Makes the connection as it was when it was new."),
-    own("ROLE", "", "Returns `master`: every node takes writes."),
+    own(
+        "PUNSUBSCRIBE",
+        CONNECTION,
+        "[pattern ...]",
+        "Listens by these patterns no more, or by none.",
+    ),
+    own("QUIT", OPEN, "", "Closes the connection."),
+    own("RANDOMKEY", READ, "", "Returns some key."),
+    own(
+        "READONLY",
+        CONNECTION,
+        "",
+        "Has the connection read what the node has, which may be stale.",
+    ),
+    own("READWRITE", CONNECTION, "", "Takes that back."),
+    own("RESET", OPEN, "", "Makes the connection as it was when it was new."),
+    own("ROLE", CONNECTION, "", "Returns `master`: every node takes writes."),
     own(
         "SCAN",
+        READ,
         "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         "Returns some of the keys, and where to go on.",
     ),
     own(
         "SCRIPT",
+        SCRIPTING.only("EXISTS HELP LOAD"),
         "EXISTS|FLUSH|HELP|KILL|LOAD [...]",
         "Says which scripts the node knows, for EVALSHA, and has it remember one.",
     ),
-    own("SELECT", "0", "Does nothing: there is one database."),
-    own("SLOWLOG", "GET|LEN|RESET [count]", "Returns the latest commands that took long."),
-    own("SPUBLISH", "shardchannel message", "Does what PUBLISH does, for shard channels."),
+    own("SELECT", CONNECTION, "0", "Does nothing: there is one database."),
+    own("SLOWLOG", ADMIN, "GET|LEN|RESET [count]", "Returns the latest commands that took long."),
+    own("SPUBLISH", PUBSUB, "shardchannel message", "Does what PUBLISH does, for shard channels."),
     own(
         "SSUBSCRIBE",
+        PUBSUB,
         "shardchannel [shardchannel ...]",
         "Listens to shard channels. Patterns do not match those.",
     ),
-    own("SUBSCRIBE", "channel [channel ...]", "Listens to channels."),
+    own("SUBSCRIBE", PUBSUB, "channel [channel ...]", "Listens to channels."),
     own(
         "SUNSUBSCRIBE",
+        CONNECTION,
         "[shardchannel ...]",
         "Listens to these shard channels no more, or to none.",
     ),
-    own("TIME", "", "Returns the node's time."),
-    own("UNSUBSCRIBE", "[channel ...]", "Listens to these channels no more, or to none."),
-    own("UNWATCH", "", "Forgets the watched keys."),
+    own("TIME", CONNECTION, "", "Returns the node's time."),
+    own(
+        "UNSUBSCRIBE",
+        CONNECTION,
+        "[channel ...]",
+        "Listens to these channels no more, or to none.",
+    ),
+    own("UNWATCH", TRANSACTION, "", "Forgets the watched keys."),
     own(
         "WAIT",
+        CONNECTION,
         "replicas timeout",
         "Returns how many replicas have each acknowledged write on disk.",
     ),
-    own("WAITAOF", "local replicas timeout", "Returns the same, behind a 1 for the leader."),
-    own("WATCH", "key [key ...]", "Has the next transaction fail if one of the keys changes."),
+    own(
+        "WAITAOF",
+        CONNECTION,
+        "local replicas timeout",
+        "Returns the same, behind a 1 for the leader.",
+    ),
+    own(
+        "WATCH",
+        TRANSACTION,
+        "key [key ...]",
+        "Has the next transaction fail if one of the keys changes.",
+    ),
 ];
 
 #[cfg(test)]

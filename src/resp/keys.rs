@@ -5,12 +5,13 @@ use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
 use steadfast_raft::data::pattern::matches;
 use steadfast_raft::limits;
+use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Consistency, Listed, RequestError, Scan};
 use tokio::time::Instant;
 
 use super::about::SYNTAX_ERROR;
 use super::port::Port;
-use super::reply::{count, text};
+use super::reply::{count, failure, text};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
 const KEYS_MAX: usize = 100_000;
@@ -25,18 +26,22 @@ pub(super) struct Found {
     pub(super) upto: Option<Bytes>,
 }
 
+/// Returns what all names begin with that match a pattern.
+pub(super) fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
+}
+
 /// Lists keys behind `after` that match a pattern, and hold something of a type.
 pub(super) async fn search(
-    port: &Port,
+    node: &Node,
     after: &[u8],
     pattern: Option<&[u8]>,
     of: Option<&[u8]>,
     count: u32,
 ) -> Result<Found, Output> {
     // What a pattern begins with bounds the search.
-    let is_wild = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
     let pattern = pattern.unwrap_or(b"*");
-    let prefix = &pattern[..pattern.iter().position(is_wild).unwrap_or(pattern.len())];
+    let prefix = literal_prefix(pattern);
     let from = if after.is_empty() { Vec::new() } else { [after, b"\0"].concat() };
     let scan = Scan {
         from: from.into(),
@@ -46,8 +51,8 @@ pub(super) async fn search(
         values: false,
     };
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-    let page = port.node.list(scan, Consistency::Linearizable, &[], deadline).await;
-    let page = page.map_err(|error| port.failure(&error, None, false))?;
+    let page = node.list(scan, Consistency::Linearizable, &[], deadline).await;
+    let page = page.map_err(|error| failure(&error))?;
     let is_wanted = |it: &Listed| of.is_none_or(|of| it.kind.name().as_bytes() == of);
     let keys = page.keys.into_iter().filter(is_wanted).map(|listed| listed.key);
     let keys = keys.filter(|key| matches(pattern, key)).map(Output::Bytes).collect();
@@ -57,6 +62,7 @@ pub(super) async fn search(
 /// Answers `SCAN`.
 pub(super) async fn scan(
     port: &Port,
+    node: &Node,
     cursor: &Bytes,
     options: &[Bytes],
 ) -> Result<Output, Failure> {
@@ -81,7 +87,7 @@ pub(super) async fn scan(
         return Err(SYNTAX_ERROR.into());
     }
     let after = meant(port, cursor)?;
-    let found = match search(port, &after, pattern, of.as_deref(), count).await {
+    let found = match search(node, &after, pattern, of.as_deref(), count).await {
         Ok(found) => found,
         Err(failed) => return Ok(failed),
     };
@@ -104,11 +110,11 @@ fn meant(port: &Port, cursor: &[u8]) -> Result<Bytes, Failure> {
 }
 
 /// Answers `KEYS`.
-pub(super) async fn matching(port: &Port, pattern: &[u8]) -> Result<Output, Failure> {
+pub(super) async fn matching(node: &Node, pattern: &[u8]) -> Result<Output, Failure> {
     let (mut keys, mut bytes, mut after) = (Vec::new(), 0, Bytes::new());
     loop {
         let count = u32::try_from(limits::PAGE_KEYS_MAX).expect("a page is small");
-        let found = match search(port, &after, Some(pattern), None, count).await {
+        let found = match search(node, &after, Some(pattern), None, count).await {
             Ok(found) => found,
             Err(failed) => return Ok(failed),
         };

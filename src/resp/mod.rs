@@ -15,6 +15,7 @@
 //!     stats        how often, how long: SLOWLOG, LATENCY
 //!   own          the commands that are no operations on data
 //!     about        COMMAND, CONFIG
+//!     acl          ACL; permissions has what each command asks of its caller
 //!     info         INFO
 //!     keys         SCAN, KEYS, FLUSHALL
 //!     cluster      where clients that route themselves find each slot
@@ -31,13 +32,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub(crate) use acl::command_rule;
 use clients::Client;
 pub(crate) use cluster::Cluster;
 use port::Port;
 
+use crate::access::Gate;
 use crate::tls::{self, Stream, Tls};
 
 mod about;
+mod acl;
 mod capacity;
 mod clients;
 mod cluster;
@@ -46,6 +50,7 @@ mod connection_commands;
 mod info;
 mod keys;
 mod parser;
+mod permissions;
 mod pipeline;
 mod pop;
 mod port;
@@ -73,20 +78,29 @@ pub(crate) struct Server {
     stopping: watch::Sender<bool>,
 }
 
+/// What sets a port apart.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PortSettings {
+    /// Where the other nodes are, if its clients route themselves.
+    pub(crate) cluster: Option<Cluster>,
+    /// How many files it may have open, if that is bounded.
+    pub(crate) files: Option<u64>,
+}
+
 impl Server {
-    /// Starts to serve `node` at `listener`: with `cluster` clients that route themselves. It may have so
-    /// many files open, or any number.
+    /// Starts to serve `node` at `listener`.
     pub(crate) fn start(
         listener: TcpListener,
         node: &Node,
+        gate: Arc<Gate>,
         tls: Option<Tls>,
-        cluster: Option<Cluster>,
-        files: Option<u64>,
+        settings: PortSettings,
     ) -> Self {
+        let PortSettings { cluster, files } = settings;
         let files = files.and_then(|files| u32::try_from(files).ok());
         let connections_max = files.map_or(CONNECTIONS_MAX, |files| files.min(CONNECTIONS_MAX));
         let number = listener.local_addr().map_or(0, |address| address.port());
-        let port = Arc::new(Port::new(node, number, cluster, connections_max));
+        let port = Arc::new(Port::new(node, gate, number, cluster, connections_max));
         let connections = Arc::new(Semaphore::new(connections_max as usize));
         let stopping = watch::Sender::new(false);
         let next = Next { listener, tls, port: Arc::clone(&port) };
@@ -174,6 +188,7 @@ fn serve(
 async fn open(stream: TcpStream, tls: Option<Tls>, client: &Client) -> std::io::Result<Stream> {
     let mut stream = tokio::select! {
         opened = tls::accept(tls.as_ref(), stream) => opened?,
+        () = sleep(session::LOGIN_TIMEOUT) => return Err(std::io::ErrorKind::TimedOut.into()),
         () = client.must_leave() => return Err(std::io::ErrorKind::TimedOut.into()),
     };
     if stream.is_plain() && tls.is_some_and(|tls| !tls.takes_plain()) {

@@ -20,6 +20,7 @@ use std::ops::Range;
 use futures_util::future::join_all;
 use steadfast_raft::command::call::{Call, Output};
 use steadfast_raft::limits;
+use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Consistency, RequestError};
 use steadfast_raft::types::{ShardId, Slot};
 use tokio::time::Instant;
@@ -104,6 +105,16 @@ impl Default for Pipeline {
     }
 }
 
+/// Who sent the commands.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sender<'a> {
+    pub(super) client: &'a Client,
+    /// The node, acting for its user.
+    pub(super) node: &'a Node,
+    /// What its reads promise.
+    pub(super) consistency: Consistency,
+}
+
 impl Pipeline {
     /// Adds a call that names keys.
     pub(super) fn call(&mut self, call: Call) {
@@ -146,17 +157,16 @@ impl Pipeline {
     pub(super) async fn round(
         &mut self,
         port: &Port,
-        client: &Client,
-        consistency: Consistency,
+        sender: Sender<'_>,
         held: &mut Held,
     ) -> Result<(), NoRoom> {
         let mut groups = self.next_groups(port);
         let done = if groups.len() == 1 {
             // As it is most often.
             let group = groups.pop().expect("there is one");
-            vec![group.carry_out(port, client, consistency).await]
+            vec![group.carry_out(port, sender).await]
         } else {
-            join_all(groups.into_iter().map(|it| it.carry_out(port, client, consistency))).await
+            join_all(groups.into_iter().map(|it| it.carry_out(port, sender))).await
         };
         self.settle(done, port, held)
     }
@@ -332,12 +342,13 @@ impl Group {
         self.calls.push(placed.call);
     }
 
-    async fn carry_out(mut self, port: &Port, client: &Client, consistency: Consistency) -> Done {
+    async fn carry_out(mut self, port: &Port, sender: Sender<'_>) -> Done {
+        let Sender { client, node, consistency } = sender;
         let writes = self.calls[0].writes();
         let (write, read) = (limits::WRITE_TIMEOUT_DEFAULT, limits::READ_TIMEOUT_DEFAULT);
         let started = Instant::now();
         let deadline = started + if writes { write } else { read };
-        let answered = port.node.run(&mut self.calls, consistency, deadline).await;
+        let answered = node.run(&mut self.calls, consistency, deadline).await;
         let answered = answered.map(|it| it.outputs.unwrap_or_default());
         let outputs = answered.as_deref().unwrap_or_default();
         port.took(&self.calls, outputs, client, started.elapsed());

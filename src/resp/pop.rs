@@ -21,6 +21,7 @@ use steadfast_raft::command::call::{Call, Output};
 use steadfast_raft::data::Operation;
 use steadfast_raft::data::wait::{Awaited, Wait};
 use steadfast_raft::limits;
+use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
 use steadfast_raft::types::Slot;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -38,6 +39,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A pop that waits.
 struct Pop {
     port: Arc<Port>,
+    /// Acts for the client, whose rights may change while it waits.
+    node: Node,
     client: Arc<Client>,
     call: Call,
     wait: Wait,
@@ -76,7 +79,8 @@ where
     let call = Call { operation: call.operation, words };
     let (port, client) = (Arc::clone(&session.port), Arc::clone(&session.client));
     client.named().command = Operation::numbered(call.operation).map_or("", |it| it.name);
-    let mut pop = Pop { port, client, call, wait, saw_nothing: false, took: Duration::ZERO };
+    let node = session.login.node.clone();
+    let mut pop = Pop { port, node, client, call, wait, saw_nothing: false, took: Duration::ZERO };
     let answer = match pop.settle_ends().await {
         Ok(()) => pop.carry_out(session, wire).await?,
         Err(error) => pop.failure(&error),
@@ -189,7 +193,7 @@ impl Pop {
     async fn take(&mut self, call: Call) -> Result<Option<Output>, RequestError> {
         let started = Instant::now();
         let deadline = started + limits::WRITE_TIMEOUT_DEFAULT;
-        let answered = self.port.node.run(&mut vec![call], Consistency::default(), deadline).await;
+        let answered = self.node.run(&mut vec![call], Consistency::default(), deadline).await;
         self.took += started.elapsed();
         let answer = answered?.outputs.and_then(|outputs| outputs.into_iter().next());
         Ok(answer.filter(|answer| *answer != Output::Nil))
@@ -255,6 +259,7 @@ fn may_pass(error: &RequestError) -> bool {
             | Refusal::Stopping { .. } => true,
             Refusal::NoCluster
             | Refusal::OldRelease
+            | Refusal::Forbidden { .. }
             | Refusal::DiskFull { .. }
             | Refusal::MemoryFull { .. }
             | Refusal::KeyFull { .. } => false,

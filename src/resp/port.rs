@@ -18,6 +18,7 @@ use super::cluster::Cluster;
 use super::reply;
 use super::stats::Stats;
 use super::wait_queues::WaitQueues;
+use crate::access::Gate;
 
 /// Cursors of `SCAN` that a node remembers; the oldest go first.
 const CURSORS_MAX: usize = 10_000;
@@ -25,7 +26,9 @@ const CURSORS_MAX: usize = 10_000;
 /// A port for Redis clients.
 #[derive(Debug)]
 pub(super) struct Port {
+    /// The node, which may do everything. What a client asks for goes by the node of its login.
     pub(super) node: Node,
+    pub(super) gate: Arc<Gate>,
     /// Where its clients find the other nodes, if they look for them.
     pub(super) cluster: Option<Cluster>,
     pub(super) number: u16,
@@ -50,6 +53,7 @@ pub(super) struct Cursors {
 impl Port {
     pub(super) fn new(
         node: &Node,
+        gate: Arc<Gate>,
         number: u16,
         cluster: Option<Cluster>,
         clients_max: u32,
@@ -58,6 +62,7 @@ impl Port {
         let route = if cluster.is_some() { Route::Redirect } else { Route::Proxy };
         Self {
             node: node.via(route),
+            gate,
             cluster,
             number,
             clients: Arc::default(),

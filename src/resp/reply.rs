@@ -232,6 +232,7 @@ pub(super) fn failure(error: &RequestError) -> Output {
         }
         RequestError::Elsewhere(why) => format!("TRYAGAIN {why}"),
         RequestError::NotApplied(why) => match why {
+            Refusal::Forbidden { .. } => format!("NOPERM {why}"),
             Refusal::Founding { .. } => format!("LOADING {why}"),
             Refusal::NoCluster | Refusal::NoLeader { .. } | Refusal::Halted { .. } => {
                 format!("CLUSTERDOWN {why}")

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::command::call::{Call, Output};
@@ -18,13 +19,15 @@ use super::about::REDIS_VERSION;
 use super::capacity::SMALL_BYTES;
 use super::clients::{Client, Gone, Named};
 use super::connection::Wire;
-use super::connection_commands::CONNECTION_COMMANDS;
+use super::connection_commands::ConnectionCommand;
 use super::parser::Request;
-use super::pipeline::{Joined, NoRoom, Pipeline};
+use super::pipeline::{Joined, NoRoom, Pipeline, Sender};
 use super::port::Port;
 use super::reply::{Protocol, count, map, text};
 use super::subscriptions::{Change, Subscriptions};
-use super::{about, cluster, info, keys, pop, subscriptions};
+use super::{about, acl, cluster, info, keys, permissions, pop, subscriptions};
+use crate::access::audit::Actor;
+use crate::access::{self, Login, LoginError};
 
 /// An operation and its words: a part of a command that is carried out in parts.
 type Part = (u16, Vec<Bytes>);
@@ -32,13 +35,19 @@ type Part = (u16, Vec<Bytes>);
 /// Most bytes of a name that a client gives itself.
 const NAME_BYTES_MAX: usize = 1 << 10;
 
+/// How long a client has to log in, and to begin TLS: strangers must not take all connections.
+pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A connection.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) port: Arc<Port>,
     pub(super) client: Arc<Client>,
     protocol: Protocol,
-    authenticated: bool,
+    /// Who it is. It does not count while there is a deadline.
+    pub(super) login: Login,
+    /// By when a stranger must have logged in.
+    login_deadline: Option<Instant>,
     consistency: Consistency,
     /// The transaction that is being put together.
     queue: Option<Queue>,
@@ -74,14 +83,16 @@ enum Dispatch {
 
 impl Session {
     pub(super) fn new(port: Arc<Port>, client: Arc<Client>) -> Self {
-        let authenticated = !port.node.token().is_set();
+        let login = Login::of_default(&port.node, client.address().ip());
+        let login_deadline = port.node.token().is_set().then(|| Instant::now() + LOGIN_TIMEOUT);
         *client.named() = Named { protocol: 2, ..Named::default() };
         let subscriptions = Subscriptions::none(&port, &client);
         Self {
             port,
             client,
             protocol: Protocol::default(),
-            authenticated,
+            login,
+            login_deadline,
             consistency: Consistency::default(),
             queue: None,
             watched: Vec::new(),
@@ -90,14 +101,27 @@ impl Session {
         }
     }
 
-    /// Whether the client has yet to show the token.
+    /// Whether the client has yet to log in.
     pub(super) fn is_stranger(&self) -> bool {
-        !self.authenticated
+        self.login_deadline.is_some()
     }
 
-    /// Whether commands are carried out as they come: the client has shown the token, and puts no transaction together.
+    /// Returns by when it must.
+    pub(super) fn login_deadline(&self) -> Option<Instant> {
+        self.login_deadline
+    }
+
+    /// Checks a command against the rights that the client has now.
+    fn permit(&self, words: &[Bytes]) -> Result<(), Failure> {
+        if !self.is_stranger() {
+            self.login.node.permit(|rights| permissions::check(rights, words))?;
+        }
+        Ok(())
+    }
+
+    /// Whether commands are carried out as they come: the client has logged in, and puts no transaction together.
     fn is_free(&self) -> bool {
-        self.authenticated && self.queue.is_none()
+        !self.is_stranger() && self.queue.is_none()
     }
 
     /// Whether the client takes messages alone: in the older version of the protocol it could not tell an answer from
@@ -134,6 +158,10 @@ impl Session {
         requests: Vec<Request>,
         wire: &mut Wire<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), Gone> {
+        if !self.is_stranger() && !self.login.is_valid() {
+            self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
+            self.spoil();
+        }
         let mut pipeline = Pipeline::default();
         for request in requests {
             let asked = match request {
@@ -198,8 +226,12 @@ impl Session {
         wire: &mut Wire<impl AsyncWrite + Unpin>,
     ) -> Result<(), Gone> {
         while !pipeline.is_carried_out() {
-            let (port, client) = (&self.port, &self.client);
-            let round = pipeline.round(port, client, self.consistency, &mut wire.held).await;
+            let sender = Sender {
+                client: &self.client,
+                node: &self.login.node,
+                consistency: self.consistency,
+            };
+            let round = pipeline.round(&self.port, sender, &mut wire.held).await;
             pipeline.tell(&mut wire.answers, self.protocol);
             if SMALL_BYTES < wire.answers.len() || round.is_err() {
                 wire.send(pipeline.bytes()).await?;
@@ -213,7 +245,11 @@ impl Session {
     }
 
     /// Decides how a command is carried out.
-    fn sort(&self, mut words: Vec<Bytes>) -> Dispatch {
+    fn sort(&mut self, mut words: Vec<Bytes>) -> Dispatch {
+        if let Err(why) = self.permit(&words) {
+            self.spoil();
+            return Dispatch::Refused(why);
+        }
         if !self.is_free() || self.only_listens() {
             return Dispatch::Own(words);
         }
@@ -266,7 +302,7 @@ impl Session {
 
     async fn command(&mut self, words: &[Bytes]) -> Output {
         let name = String::from_utf8_lossy(&words[0]).to_ascii_uppercase();
-        let own = CONNECTION_COMMANDS.iter().find(|own| own.name == name);
+        let own = ConnectionCommand::named(&words[0]);
         self.client.named().command = own.map_or("", |own| own.name);
         let answered = match (name.as_str(), &words[1..]) {
             ("PING", [] | [_]) if self.only_listens() => {
@@ -276,15 +312,19 @@ impl Session {
             (name, _) if self.only_listens() && !matches!(name, "QUIT" | "RESET") => {
                 Err(about::only_listens(&self.port, words))
             }
-            ("AUTH", [password]) => self.authenticate(b"default", password),
-            ("AUTH", [user, password]) => self.authenticate(user, password),
-            ("HELLO", words) => self.hello(words),
+            ("AUTH", [password]) => self.authenticate(None, password).await,
+            ("AUTH", [user, password]) => self.authenticate(Some(user), password).await,
+            ("HELLO", words) => self.hello(words).await,
             ("QUIT", _) => {
                 self.quit = true;
                 Ok(Output::Done)
             }
             ("RESET", []) => {
-                *self = Self::new(Arc::clone(&self.port), Arc::clone(&self.client));
+                let new = Self::new(Arc::clone(&self.port), Arc::clone(&self.client));
+                *self = Self {
+                    login_deadline: new.login_deadline.map(|it| self.login_deadline.unwrap_or(it)),
+                    ..new
+                };
                 Ok(Output::Status("RESET".into()))
             }
             // A page in a browser may send requests here, with commands in them.
@@ -292,7 +332,13 @@ impl Session {
                 self.quit = true;
                 Err("ERR this is no HTTP port".into())
             }
-            _ if !self.authenticated => Err("NOAUTH Authentication required.".into()),
+            _ if self.is_stranger() => {
+                let known =
+                    own.map(|own| own.name).or_else(|| Some(Operation::named(&words[0])?.1.name));
+                let stranger = Actor::unknown(self.client.address().ip());
+                self.port.gate.audit.refused(&stranger, "auth", known.unwrap_or("none"));
+                Err("NOAUTH Authentication required.".into())
+            }
             ("MULTI", []) if self.queue.is_none() => {
                 self.queue = Some(Queue::default());
                 Ok(Output::Done)
@@ -308,9 +354,30 @@ impl Session {
                 Err("ERR WATCH inside MULTI is not allowed".into())
             }
             _ if self.queue.is_some() => self.enqueue(words),
-            (name, rest) => self.immediate(name, rest, words).await,
+            (name, _) => Ok(self.audited(name, words).await),
         };
         answered.unwrap_or_else(Output::from)
+    }
+
+    /// Answers a command of the connection, and notes it in the audit log if it belongs there.
+    async fn audited(&mut self, name: &str, words: &[Bytes]) -> Output {
+        let Some((action, detail)) = permissions::audited(words) else {
+            return self.immediate(name, &words[1..], words).await.unwrap_or_else(Output::from);
+        };
+        let (audit, actor) = (Arc::clone(&self.port.gate.audit), self.login.actor.clone());
+        let mut change = audit.change(&actor, action);
+        let answer = self.immediate(name, &words[1..], words).await.unwrap_or_else(Output::from);
+        if let Output::Failed(why) = &answer
+            && !why.starts_with("UNKNOWN")
+        {
+            // Without its words: one that was not understood may be a password.
+            change.outcome = "not_applied";
+        } else {
+            change.outcome =
+                if matches!(answer, Output::Failed(_)) { "unknown" } else { "applied" };
+            change.detail = Some(detail);
+        }
+        answer
     }
 
     async fn immediate(
@@ -319,7 +386,7 @@ impl Session {
         rest: &[Bytes],
         words: &[Bytes],
     ) -> Result<Output, Failure> {
-        let port = &self.port;
+        let (port, node) = (&self.port, &self.login.node);
         match (name, rest) {
             ("PING", []) => Ok(Output::Status("PONG".into())),
             ("PING" | "ECHO", [word]) => Ok(Output::Bytes(word.clone())),
@@ -339,6 +406,7 @@ impl Session {
                 Ok(Output::Done)
             }
             ("CLIENT", [what, rest @ ..]) => self.client(what, rest),
+            ("ACL", [what, rest @ ..]) => acl::answer(port, &self.login, what, rest).await,
             ("COMMAND", rest) => about::command(rest),
             ("INFO", sections) => Ok(info::answer(port, sections)),
             ("CONFIG", [what, rest @ ..]) => about::config(port, what, rest).await,
@@ -351,20 +419,20 @@ impl Session {
             ("ROLE", []) => {
                 Ok(Output::List(vec![text("master"), Output::Integer(0), Output::List(Vec::new())]))
             }
-            ("CLUSTER", [what, rest @ ..]) => cluster::answer(port, what, rest).await,
+            ("CLUSTER", [what, rest @ ..]) => cluster::answer(port, node, what, rest).await,
             ("ASKING", []) => Ok(Output::Done),
             ("PUBLISH" | "SPUBLISH", [to, word]) => {
                 subscriptions::publish(port, &words[0], to, word).await
             }
-            ("PUBSUB", [what, rest @ ..]) => subscriptions::survey(port, what, rest).await,
+            ("PUBSUB", [what, rest @ ..]) => subscriptions::survey(node, what, rest).await,
             ("TIME", []) => {
                 let ms = port.node.wall_ms();
                 let parts = [ms / 1_000, ms % 1_000 * 1_000];
                 Ok(Output::List(parts.map(|part| text(&part.to_string())).to_vec()))
             }
             ("SCRIPT", rest) => port.node.script(rest),
-            ("SCAN", [cursor, options @ ..]) => keys::scan(port, cursor, options).await,
-            ("KEYS", [pattern]) => keys::matching(port, pattern).await,
+            ("SCAN", [cursor, options @ ..]) => keys::scan(port, node, cursor, options).await,
+            ("KEYS", [pattern]) => keys::matching(node, pattern).await,
             ("DBSIZE" | "RANDOMKEY", []) | ("FLUSHALL" | "FLUSHDB", _) => {
                 Ok(keys::of_all(port, name).await)
             }
@@ -372,18 +440,30 @@ impl Session {
         }
     }
 
-    fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<Output, Failure> {
-        if !self.port.node.token().is_set() {
+    async fn authenticate(
+        &mut self,
+        user: Option<&[u8]>,
+        secret: &[u8],
+    ) -> Result<Output, Failure> {
+        let (port, source) = (&self.port, self.client.address().ip());
+        if access::has_no_secrets(&port.node) {
             return Err("ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into());
         }
-        if user != b"default" || !self.port.node.token().is(password) {
-            return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
-        }
-        self.authenticated = true;
+        let login = port.gate.log_in(&port.node, source, user, secret).await;
+        self.login = login.map_err(|error| match error {
+            LoginError::Wrong => {
+                "WRONGPASS invalid username-password pair or user is disabled.".into()
+            }
+            LoginError::Throttled => Failure(format!("TRYAGAIN {error}").into()),
+            LoginError::NotReady(_) => Failure(format!("LOADING {error}").into()),
+        })?;
+        self.login_deadline = None;
+        self.subscriptions.node = self.login.node.clone();
+        self.client.named().user.clone_from(&self.login.actor.user);
         Ok(Output::Done)
     }
 
-    fn hello(&mut self, words: &[Bytes]) -> Result<Output, Failure> {
+    async fn hello(&mut self, words: &[Bytes]) -> Result<Output, Failure> {
         let (protocol, mut rest) = match words {
             [] => (self.protocol, words),
             [version, rest @ ..] => match &version[..] {
@@ -401,7 +481,7 @@ impl Session {
         while let [option, after @ ..] = rest {
             rest = match (option.to_ascii_uppercase().as_slice(), after) {
                 (b"AUTH", [user, password, after @ ..]) => {
-                    self.authenticate(user, password)?;
+                    self.authenticate(Some(user), password).await?;
                     after
                 }
                 (b"SETNAME", [asked, after @ ..]) => {
@@ -416,7 +496,7 @@ impl Session {
                 }
             };
         }
-        if !self.authenticated {
+        if self.is_stranger() {
             return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time".into());
         }
         self.protocol = protocol;
@@ -552,7 +632,7 @@ impl Session {
             return Err(Failure(format!("{CROSSSLOT}: {what_to_do}").into()));
         }
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        match self.port.node.run_if(watched, calls, deadline).await {
+        match self.login.node.run_if(watched, calls, deadline).await {
             Ok(done) => match done.outputs {
                 Some(outputs) => Ok(self.answer_own(own, outputs).await),
                 None => Ok(Output::Nil),
@@ -569,8 +649,12 @@ impl Session {
     ) -> Output {
         for (place, words) in own {
             let name = String::from_utf8_lossy(&words[0]).to_ascii_uppercase();
-            let answer = self.immediate(&name, &words[1..], &words).await;
-            outputs.insert(place, answer.unwrap_or_else(Output::from));
+            // Rights may have changed since it was queued.
+            let answer = match self.permit(&words) {
+                Ok(()) => self.audited(&name, &words).await,
+                Err(why) => why.into(),
+            };
+            outputs.insert(place, answer);
         }
         Output::List(outputs)
     }

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
+use steadfast_raft::data::access::Need;
+use steadfast_raft::node::Node;
 use steadfast_raft::node::channels::{Delivery, Interest, Message, Subscriber};
 use tokio::io::AsyncWrite;
 
@@ -36,6 +38,8 @@ const CHANGES: [(&str, Interest, bool); 6] = [
 pub(super) struct Subscriptions {
     port: Arc<Port>,
     client: Arc<Client>,
+    /// Acts for the client: each message is checked against the rights that it has by then.
+    pub(super) node: Node,
     /// It is there while there are any.
     subscriber: Option<Subscriber>,
 }
@@ -60,7 +64,12 @@ impl Change {
 
 impl Subscriptions {
     pub(super) fn none(port: &Arc<Port>, client: &Arc<Client>) -> Self {
-        Self { port: Arc::clone(port), client: Arc::clone(client), subscriber: None }
+        Self {
+            port: Arc::clone(port),
+            client: Arc::clone(client),
+            node: port.node.clone(),
+            subscriber: None,
+        }
     }
 
     /// Returns how many there are of a kind.
@@ -142,8 +151,15 @@ impl Subscriptions {
     pub(super) fn tell(&mut self, answers: &mut Answers, protocol: Protocol) -> usize {
         let Some(subscriber) = &mut self.subscriber else { return 0 };
         let taken = subscriber.take(SMALL_BYTES);
+        let Ok(rights) = self.node.rights() else {
+            self.client.cut();
+            return 0;
+        };
         for Delivery { message, pattern } in taken {
             let Message { to, channel, payload, .. } = &**message;
+            if rights.as_ref().is_some_and(|rights| !rights.may_receive(channel, payload)) {
+                continue;
+            }
             let [channel, payload] = [channel, payload].map(|it| Output::Bytes(it.clone()));
             match (pattern, to) {
                 (Some(pattern), _) => {
@@ -190,11 +206,15 @@ pub(super) async fn publish(
     published.map(count).map_err(|error| Failure(format!("ERR {error}").into()))
 }
 
-/// Answers `PUBSUB`.
-pub(super) async fn survey(port: &Port, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
+/// Answers `PUBSUB`, as if only the channels of the caller were there.
+pub(super) async fn survey(node: &Node, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
+    let rights = node.rights()?;
+    let is_own = |name: &Bytes| rights.as_ref().is_none_or(|it| it.covers(Need::Channel, name));
     let (interest, asks_counts) = match (what.to_ascii_uppercase().as_slice(), words) {
         (b"NUMPAT", []) => {
-            return Ok(count(port.node.listened(Interest::Pattern, b"*").await.len()));
+            return Ok(count(
+                node.listened(Interest::Pattern, b"*").await.into_iter().filter(is_own).count(),
+            ));
         }
         (b"CHANNELS", [] | [_]) => (Interest::Channel, false),
         (b"SHARDCHANNELS", [] | [_]) => (Interest::ShardChannel, false),
@@ -215,10 +235,12 @@ pub(super) async fn survey(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
     };
     if !asks_counts {
         let pattern = words.first().map_or(&b"*"[..], |pattern| pattern);
-        let names = port.node.listened(interest, pattern).await;
-        return Ok(Output::List(names.into_iter().map(Output::Bytes).collect()));
+        let names = node.listened(interest, pattern).await;
+        return Ok(Output::List(names.into_iter().filter(is_own).map(Output::Bytes).collect()));
     }
-    let counts = port.node.listeners(interest, words).await;
-    let named = words.iter().cloned().map(Output::Bytes).zip(counts.into_iter().map(count));
-    Ok(Output::List(named.flat_map(|(name, count)| [name, count]).collect()))
+    let counts = node.listeners(interest, words).await;
+    let named = words.iter().zip(counts).map(|(name, listeners)| {
+        [Output::Bytes(name.clone()), count(if is_own(name) { listeners } else { 0 })]
+    });
+    Ok(Output::List(named.flatten().collect()))
 }

@@ -1,4 +1,4 @@
-//! A cluster with a token: who does not show it gets nothing, and says what to do.
+//! A cluster with a token: who does not show it gets nothing, and says what to do. Users get what is theirs.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -152,4 +152,68 @@ fn a_cluster_with_a_token_is_driven_with_it_and_not_without() {
     let refused = run("malformed", "set", Some(0));
     let said = text(&refused.stderr);
     assert!(refused.status.code() == Some(2) && said.contains("holds no token"), "{refused:?}");
+}
+
+impl Locked {
+    /// Runs a command with the token of a file, and returns all that it printed.
+    #[track_caller]
+    fn exits(&self, code: i32, token: usize, words: &str) -> String {
+        let done = self.command(&words.split(' ').collect::<Vec<_>>(), Some(token));
+        assert_eq!(done.status.code(), Some(code), "{words}: {done:?}");
+        text(&done.stdout) + &text(&done.stderr)
+    }
+
+    /// Returns the status and body of what a node answers `ada`, whose password is `open sesame`.
+    fn ask_as_ada(&self, node: usize, method: &str, target: &str, body: &str) -> Option<(u16, String)> {
+        let headers = [("Authorization", "Basic YWRhOm9wZW4gc2VzYW1l"), ("Content-Type", "application/json")];
+        let answer = self.nodes[node].client().send(method, target, &headers, body.as_bytes()).ok()?;
+        Some((answer.status, answer.text()))
+    }
+}
+
+#[test]
+fn users_hold_at_every_node_and_without_a_majority() {
+    let mut cluster = start([TOKEN; 3]);
+    assert!(cluster.init().status.success());
+    cluster.exits(0, 0, "cluster wait --for healthy --timeout 30s");
+    let [password, audit] = ["password", "audit"].map(|name| cluster.files[0].with_file_name(name));
+    std::fs::write(&password, "\u{feff}open sesame\r\n").expect("a new file");
+    cluster.exits(0, 0, "role set shop --write shop/ --timeout 30s");
+    let set = format!("user set ada --role shop --timeout 30s --show-curl --password-file {}", password.display());
+    let mut said = cluster.exits(0, 0, &set);
+    let token = cluster.exits(0, 0, "-q token create ada laptop --ttl 90d --timeout 30s");
+    std::fs::write(&cluster.files[1], &token).expect("a file");
+    assert!(cluster.exits(9, 0, "role delete shop").contains("the user ada has the role"));
+    cluster.exits(0, 0, "put private hidden-value --timeout 30s");
+
+    // Two of them forward the script, and the rights with it.
+    let script = r#"["EVAL", "return redis.call('GET', 'private')", 0]"#;
+    for node in 0..3 {
+        let (_, answer) = eventually("the script runs", || {
+            let answer = cluster.ask_as_ada(node, "POST", "/v1/command", script);
+            answer.filter(|(status, _)| matches!(status, 200 | 409))
+        });
+        assert!(answer.contains("NOPERM"), "{answer}");
+    }
+    cluster.exits(0, 1, "put shop/cart full --timeout 30s");
+    said += &cluster.exits(5, 1, "get private");
+    said += &cluster.exits(5, 1, "role set shop --admin");
+    let change = r#""event":"change","user":"default","source":"127.0.0.1","action":"PUT /v1/roles/shop"#;
+    assert!(cluster.nodes.iter().any(|node| node.said().contains(change)));
+    said.extend(cluster.nodes.iter().map(Process::said));
+
+    cluster.nodes.iter_mut().for_each(Process::kill);
+    let [file, log] = [&cluster.files[0], &audit].map(|it| it.to_str().expect("text"));
+    cluster.nodes[0].start_with(&["--token-file", file, "--audit-log", log]);
+    eventually("a node that is alone knows her", || {
+        cluster.ask_as_ada(0, "GET", "/v1/kv/private", "").filter(|(status, _)| *status == 403)
+    });
+    let line: serde_json::Value = eventually("the refusal is written", || {
+        let lines = std::fs::read_to_string(&audit).ok()?;
+        serde_json::from_str(lines.lines().find(|line| line.contains("GET"))?).ok()
+    });
+    assert_eq!([&line["event"], &line["user"], &line["reason"]], ["refused", "ada", "key"]);
+    for secret in [TOKEN, token.trim(), "sesame", "YWRhOm9w", "hidden-value"] {
+        assert!(!said.contains(secret) && !line.to_string().contains(secret), "{secret}");
+    }
 }

@@ -41,7 +41,7 @@ impl Curl {
             command.push_str(&format!(" -H {}", quoted(&format!("{name}: {value}"))));
         }
         if !call.body.is_empty() || call.method == reqwest::Method::PUT {
-            command.push_str(&format!(" {}", data(&call.body)));
+            command.push_str(&format!(" {}", data(call.shown_body.as_ref().unwrap_or(&call.body))));
         }
         command.push_str(&format!(" {}", quoted(url)));
         command

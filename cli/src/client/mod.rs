@@ -54,6 +54,7 @@ mod route;
 pub mod tls;
 pub mod token;
 pub mod txn;
+mod users;
 
 #[cfg(test)]
 mod tests;
@@ -107,6 +108,8 @@ struct Call {
     target: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
+    /// What `--show-curl` shows in place of a body that has a secret.
+    shown_body: Option<Bytes>,
     /// How long the node may take, if the caller names no timeout.
     patience: Duration,
     /// How much longer the node may take because it waits for something.
@@ -309,6 +312,7 @@ impl Call {
             target,
             headers: Vec::new(),
             body: Bytes::new(),
+            shown_body: None,
             patience: if mutates { WRITE_TIMEOUT_DEFAULT } else { READ_TIMEOUT_DEFAULT },
             waits: Duration::ZERO,
             takes_timeout: true,

@@ -38,11 +38,14 @@ impl Token {
         let shown = path.display().to_string();
         let text = std::fs::read_to_string(path)
             .map_err(|why| TokenError::Unreadable { path: shown.clone(), why })?;
-        let text = text.trim();
-        if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(TokenError::Malformed { path: shown });
-        }
-        Ok(Self(text.into()))
+        Self::new(&text).ok_or(TokenError::Malformed { path: shown })
+    }
+
+    /// Makes a token of a text, if a header can carry it; space around it is not part of it.
+    pub fn new(text: &str) -> Option<Self> {
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let fits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+        fits.then(|| Self(text.into()))
     }
 
     pub(super) fn header(&self) -> HeaderValue {

@@ -14,6 +14,7 @@ const TYPED: &[(&str, &str)] = &[
     ("bad-max-staleness", "--consistency stale --max-staleness 500ms"),
     ("bad-min-revision", "--consistency stale --min-revision 41: `applied` of an earlier answer"),
     ("bad-ttl", "a time to live such as 60s, up to a hundred years"),
+    ("bad-user", "the same command with --help shows what it takes"),
     ("bad-wait", "--if-changed ETAG --wait 30s"),
     ("init-not-begun", "start all listed nodes, or correct the list, then the same command again"),
     (
@@ -25,6 +26,8 @@ const TYPED: &[(&str, &str)] = &[
         "no-leader",
         "steadfast cluster status: a majority of the shard's nodes must be up and reach each other",
     ),
+    ("name-in-use", "steadfast user list; a token is replaced with --overlap 1h"),
+    ("no-such-name", "steadfast user list, or steadfast role list"),
     ("no-such-route", "steadfast version: does the node run an older one than this program?"),
     ("no-such-shard", "steadfast shard list"),
     ("plan-outdated", "the same command again shows the new plan"),
@@ -41,7 +44,10 @@ const TYPED: &[(&str, &str)] = &[
         "steadfast cluster status, then the same command again: it does nothing if the node leads by \
          then",
     ),
-    ("unauthorized", "--token-file FILE, or STEADFAST_TOKEN_FILE: the token that the nodes have"),
+    (
+        "unauthorized",
+        "--token-file FILE, or STEADFAST_TOKEN_FILE: a user's token, or that of the nodes",
+    ),
 ];
 
 /// Returns what to type after this error.

@@ -29,6 +29,7 @@ pub mod read;
 pub mod shard;
 mod text;
 pub mod tool;
+pub mod users;
 pub mod version;
 pub mod write;
 
@@ -131,6 +132,15 @@ pub enum Command {
     /// Look at single shards, move their leaders, snapshot them
     #[command(subcommand, long_about = shard::HELP)]
     Shard(shard::Shard),
+    /// Say what users may do
+    #[command(subcommand, long_about = users::ROLE_HELP)]
+    Role(users::Role),
+    /// Manage who logs in
+    #[command(subcommand, long_about = users::USER_HELP)]
+    User(users::User),
+    /// Make and revoke tokens of users
+    #[command(subcommand, long_about = users::TOKEN_HELP)]
+    Token(users::Token),
     /// Read a key
     #[command(long_about = read::GET_HELP)]
     Get(read::Get),
@@ -268,6 +278,9 @@ impl Command {
             Self::Cache(command) => command.run(&client).await,
             Self::Keys(command) => command.run(&client).await,
             Self::Shard(command) => command.run(&client).await,
+            Self::Role(command) => command.run(&client).await,
+            Self::User(command) => command.run(&client).await,
+            Self::Token(command) => command.run(&client).await,
             Self::Get(command) => command.run(&client).await,
             Self::Put(command) => command.run(&client).await,
             Self::Del(command) => command.run(&client).await,
@@ -317,9 +330,10 @@ impl CommandError {
             Self::Usage { advice, .. } | Self::Refused { advice, .. } => {
                 (state(self.exit()), advice.clone())
             }
-            Self::Token(_) => {
-                (state(Exit::Usage), "--token-file with the file that the nodes have".to_owned())
-            }
+            Self::Token(_) => (
+                state(Exit::Usage),
+                "--token-file with a file that has a user's token, or that of the nodes".to_owned(),
+            ),
             Self::Tls(_) => (
                 state(Exit::Usage),
                 "--ca and --cert with files in PEM, as `steadfast certs` makes them".to_owned(),

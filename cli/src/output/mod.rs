@@ -22,6 +22,7 @@ pub mod stopped;
 pub mod style;
 mod tables;
 mod topology;
+pub mod users;
 pub mod visible;
 
 use cache::{CacheReport, TopReport};
@@ -62,6 +63,8 @@ pub enum Output {
     Stopped(Stopped),
     /// The cluster's members change, or would.
     Membership(Membership),
+    /// Who may do what.
+    Access(users::Access),
     /// A cluster exists.
     Founded {
         /// Which one.
@@ -124,6 +127,7 @@ impl Output {
             | Self::Founded { .. }
             | Self::Eviction(_)
             | Self::Cache(_)
+            | Self::Access(_)
             | Self::TopKeys(_)
             | Self::Status(_)
             | Self::Topology(_)
@@ -166,6 +170,7 @@ impl Output {
                 cache::missing(silent)
             }
             Self::Data(data) => data.talk(),
+Self::Access(access) => access.talk(),
             Self::Stopped(stopped) => stopped.talk(),
             Self::Membership(membership) => membership.talk(),
             Self::Read { .. }
@@ -212,6 +217,7 @@ impl Output {
             }
             Self::Deleted { .. } => writeln!(out, "was not there"),
             Self::Data(data) => data.write_table(style, out),
+            Self::Access(access) => writeln!(out, "{}", access.table(style)),
             Self::Stopped(stopped) => stopped.write_table(style, out),
             Self::Membership(membership) => membership.write_table(style, out),
             Self::Founded { answer, .. } => writeln!(out, "cluster {}", answer.cluster),
@@ -248,6 +254,7 @@ impl Output {
             Self::Stored { stored, .. } => stored.etag.clone().into_bytes(),
             Self::Deleted { deleted, .. } => deleted.existed.to_string().into_bytes(),
             Self::Data(data) => data.raw(),
+            Self::Access(access) => access.raw().into_bytes(),
             Self::Stopped(stopped) => stopped.raw(),
             Self::Membership(membership) => membership.raw(),
             Self::Founded { answer, .. } => answer.cluster.clone().into_bytes(),
@@ -294,6 +301,7 @@ impl Output {
                 object
             }
             Self::Data(data) => data.json(),
+            Self::Access(access) => access.json(),
             Self::Stopped(stopped) => json!(stopped),
             Self::Membership(membership) => membership.json(),
             Self::Founded { answer, .. } => json!(answer),

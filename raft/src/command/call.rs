@@ -5,7 +5,7 @@
 //! ```text
 //!   call     operation u16 | words u16 | (length u32 | bytes) ...
 //!   batch    watched u16 | (key | revision u64) ... | output bytes max u32 | looks max u32 | seed u64
-//!            calls u16 | call ...
+//!            calls u16 | call ... | rights, if the highest bit of `watched` is set: never in the log
 //!   outputs  0 nothing was done | 1 | count u32 | output ...
 //!
 //!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
@@ -20,6 +20,7 @@ use std::borrow::Cow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::access::Rights;
 use super::codec::DecodeError;
 use super::codec::fields::{get_bool, get_key, put_key, put_length16};
 use crate::limits;
@@ -49,6 +50,8 @@ pub struct Batch {
     pub seed: u64,
     /// The calls. Each answers for itself: one that fails does not undo the others.
     pub calls: Vec<Call>,
+    /// What scripts among them may do, for the leader that runs them. `None`: everything.
+    pub script_rights: Option<Rights>,
 }
 
 /// What an operation answers.
@@ -117,6 +120,9 @@ const ERROR: u8 = 11;
 const PUBLISHING: u8 = 12;
 const NAMED: u8 = 13;
 
+/// Set in the number of watched keys of a batch that ends with rights.
+const HAS_RIGHTS: usize = 1 << 15;
+
 /// Lists within lists, at most: as deep as a script may answer.
 pub const DEPTH_MAX: u8 = 32;
 
@@ -147,12 +153,14 @@ impl Batch {
     /// Returns how many bytes [`Batch::put`] writes.
     pub fn bytes(&self) -> usize {
         let watched = self.watched.iter().map(|(key, _)| 2 + key.as_bytes().len() + 8);
-        20 + watched.sum::<usize>() + self.calls.iter().map(Call::bytes).sum::<usize>()
+        let rights = self.script_rights.as_ref().map_or(0, Rights::bytes);
+        20 + rights + watched.sum::<usize>() + self.calls.iter().map(Call::bytes).sum::<usize>()
     }
 
     /// Appends its bytes.
     pub fn put(&self, out: &mut BytesMut) {
-        put_length16(out, self.watched.len());
+        let flag = if self.script_rights.is_some() { HAS_RIGHTS } else { 0 };
+        put_length16(out, self.watched.len() | flag);
         for (key, revision) in &self.watched {
             put_key(out, key);
             out.put_u64(revision.0);
@@ -161,16 +169,20 @@ impl Batch {
         out.put_u32(self.looks_max);
         out.put_u64(self.seed);
         put_calls(out, &self.calls);
+        self.script_rights.iter().for_each(|rights| rights.put(out));
     }
 
     /// Takes one off the front of `input`.
     pub fn get(input: &mut Bytes) -> Result<Self, DecodeError> {
-        let count = input.try_get_u16()?;
-        let watched = (0..count).map(|_| Ok((get_key(input)?, Revision(input.try_get_u64()?))));
+        let count = usize::from(input.try_get_u16()?);
+        let watched =
+            (0..count & !HAS_RIGHTS).map(|_| Ok((get_key(input)?, Revision(input.try_get_u64()?))));
         let watched = watched.collect::<Result<_, DecodeError>>()?;
         let (output_bytes_max, looks_max) = (input.try_get_u32()?, input.try_get_u32()?);
         let seed = input.try_get_u64()?;
-        Ok(Self { watched, output_bytes_max, looks_max, seed, calls: get_calls(input)? })
+        let calls = get_calls(input)?;
+        let script_rights = (count & HAS_RIGHTS != 0).then(|| Rights::get(input)).transpose()?;
+        Ok(Self { watched, output_bytes_max, looks_max, seed, calls, script_rights })
     }
 }
 

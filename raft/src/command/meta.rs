@@ -1,7 +1,9 @@
 //! What the meta shard is told: the nodes of the cluster and where its shards live (D8).
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
+use super::access::Users;
 use super::eviction::Policy;
 use super::membership::Decision;
 use crate::types::{ClusterId, Epoch, GroupId, NodeId, Release, ReplicaId, ShardId, Slot};
@@ -54,6 +56,8 @@ pub enum MetaCommand {
     Release(Release),
     /// Says which keys go when a node is full. Only where each replica knows it.
     Evict(Policy),
+    /// Replaces users and roles. Void unless they are the next version. Only where each replica knows it.
+    Users(Arc<Users>),
     /// Carries out a decision. Void on any other map than the one it was made on.
     Decide {
         /// The version of that map.

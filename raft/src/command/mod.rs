@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use crate::types::{Epoch, Key, LogTime, Revision, Slot, TtlMs, Value};
 
+pub mod access;
 pub mod call;
 pub mod codec;
 pub mod eviction;

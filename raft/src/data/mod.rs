@@ -28,6 +28,7 @@ use crate::command::{Command, Condition};
 use crate::limits;
 use crate::types::{Key, LogTime, Revision, Slot};
 
+pub mod access;
 pub mod args;
 pub mod collection;
 pub mod given;
@@ -62,8 +63,17 @@ use stored::Stored;
 /// What Redis says of a key that holds something else than the command is for.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// All operations. The first has number 1. New ones come last.
-pub const OPERATIONS: &[&Operation] = &[
+macro_rules! operations {
+    ($(&$folder:ident :: $file:ident $(:: $name:ident)*,)*) => {
+        /// All operations. The first has number 1.
+        pub const OPERATIONS: &[&Operation] = &[$(&$folder::$file$(::$name)*),*];
+        /// Where each is declared, which makes its group in roles.
+        const OPERATION_PATHS: &[[&str; 2]] = &[$([stringify!($folder), stringify!($file)]),*];
+    };
+}
+
+// New ones come last.
+operations![
     &key::delete::DELPREFIX,
     &key::expire::EXPIRE,
     &key::expire::PEXPIRE,
@@ -355,6 +365,12 @@ pub struct Failure(pub Cow<'static, str>);
 impl From<&'static str> for Failure {
     fn from(text: &'static str) -> Self {
         Self(text.into())
+    }
+}
+
+impl From<access::Denied> for Failure {
+    fn from(denied: access::Denied) -> Self {
+        Self(format!("NOPERM {denied}").into())
     }
 }
 

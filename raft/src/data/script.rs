@@ -16,10 +16,12 @@
 
 use bytes::Bytes;
 
+use super::access::{Denied, Permission};
 use super::args::{Args, NOT_AN_INTEGER, integer};
 use super::given::Given;
 use super::keyspace::{Changes, Keyspace, View};
 use super::{Failure, Keys, Operation, Run, one, read};
+use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published};
 use crate::limits;
 use crate::types::{LogTime, Slot};
@@ -135,6 +137,8 @@ pub struct Stage {
     grown_key_bytes: u64,
     reach: Reach,
     only_reads: bool,
+    /// What scripts may do. `None`: everything.
+    rights: Option<Rights>,
 }
 
 impl Stage {
@@ -145,7 +149,7 @@ impl Stage {
         // Nobody is sent what writes of a script answer.
         let given = Given { answer_bytes_max: limits::SCRIPT_ANSWERS_BYTES_MAX, ..given };
         let (given, aside) = (Some(given), Some(aside));
-        Self { keyspace, given, aside, ..Self::default() }
+        Self { keyspace, given, aside, rights: batch.script_rights.clone(), ..Self::default() }
     }
 
     /// Returns the data as it is now, and the calls that made it so.
@@ -183,7 +187,27 @@ impl Stage {
         self.checked(name, words).unwrap_or_else(Output::from)
     }
 
+    /// Whether the caller's rights allow a command.
+    pub fn allows(&self, command: &[Bytes]) -> bool {
+        command.split_first().is_some_and(|(name, words)| self.permit(name, words).is_ok())
+    }
+
+    fn permit(&self, name: &[u8], words: &[Bytes]) -> Result<(), Denied> {
+        let Some(rights) = &self.rights else { return Ok(()) };
+        if let Some((number, operation)) = Operation::named(name) {
+            return rights
+                .check(&Permission::of(number), operation.keys(words).map(|key| &key[..]));
+        }
+        let publishes =
+            ["PUBLISH", "SPUBLISH"].into_iter().find(|it| name.eq_ignore_ascii_case(it.as_bytes()));
+        let channel = words.first().map(|channel| &channel[..]);
+        publishes.map_or(Ok(()), |name| {
+            rights.check(&Permission { name, ..Permission::PUBLISH }, channel)
+        })
+    }
+
     fn checked(&mut self, name: &[u8], words: Vec<Bytes>) -> Result<Output, Failure> {
+        self.permit(name, &words)?;
         let Some((number, operation)) = Operation::named(name) else {
             return self.other(name, &words);
         };

@@ -272,6 +272,12 @@ pub enum Refusal {
         Release::OPERATIONS
     )]
     OldRelease,
+    /// The caller may not do this.
+    #[error("{why}")]
+    Forbidden {
+        /// What it lacks.
+        why: String,
+    },
     /// The cluster exists, but the shard does not own its slots yet.
     #[error("shard {shard} is still being founded")]
     Founding {

@@ -15,7 +15,9 @@ use super::api::{
 use super::channels::Interest;
 use super::{Inner, Node};
 use crate::command::Command;
+use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published};
+use crate::data::access::Denied;
 use crate::data::key::delete::DELPREFIX;
 use crate::data::key::exists::{DBSIZE, RANDOMKEY};
 use crate::data::key::sort;
@@ -94,9 +96,10 @@ impl Node {
         deadline: Instant,
     ) -> Result<OutputsAnswer, RequestError> {
         self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        let rights = self.permit_calls(calls)?;
         let taken = std::mem::take(calls);
         let operation = if taken.iter().any(Call::writes) {
-            Operation::Write(batch(Vec::new(), taken))
+            Operation::Write(batch(Vec::new(), taken, rights))
         } else {
             Operation::Read { query: Query::Run(taken), consistency }
         };
@@ -109,9 +112,21 @@ impl Node {
         Ok(self.published(outputs(answer?)).await)
     }
 
+    /// Checks calls against the caller's rights, and returns those if scripts need them at the leader.
+    fn permit_calls(&self, calls: &[Call]) -> Result<Option<Rights>, Denied> {
+        let checked = self.permit(|rights| {
+            calls.iter().try_for_each(|call| rights.check_call(call))?;
+            Ok(calls.iter().any(|call| call.script().is_some()).then(|| rights.clone()))
+        });
+        checked.map(Option::flatten)
+    }
+
     /// Publishes the messages of scripts, and returns the answers without them.
     async fn published(&self, mut answer: OutputsAnswer) -> OutputsAnswer {
         for output in answer.outputs.iter_mut().flatten() {
+            if matches!(output, Output::Failed(why) if why.starts_with("NOPERM")) {
+                self.report(&Denied::Key("EVAL"));
+            }
             let Output::Publishing(script, messages) = output else { continue };
             for Published { is_sharded, channel, payload } in messages {
                 let to = if *is_sharded { Interest::ShardChannel } else { Interest::Channel };
@@ -131,7 +146,8 @@ impl Node {
         deadline: Instant,
     ) -> Result<OutputsAnswer, RequestError> {
         self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
-        let operation = Operation::Write(batch(watched, calls));
+        let rights = self.permit_calls(&calls)?;
+        let operation = Operation::Write(batch(watched, calls, rights));
         let answer = self.inner.serve(&operation, self.route, deadline).await?;
         Ok(self.published(outputs(answer)).await)
     }
@@ -229,7 +245,7 @@ impl Node {
     ) -> Result<Output, RequestError> {
         let (operation, _) =
             data::Operation::named(operation.name.as_bytes()).expect("it is listed");
-        let command = batch(Vec::new(), vec![Call { operation, words }]);
+        let command = batch(Vec::new(), vec![Call { operation, words }], None);
         let operation = Operation::Change { shard, command };
         let answer = Box::pin(self.inner.serve(&operation, self.route, deadline)).await?;
         let answered = outputs(answer).outputs.and_then(|mut outputs| outputs.pop());
@@ -237,11 +253,22 @@ impl Node {
     }
 }
 
-fn batch(watched: Vec<(Key, Revision)>, calls: Vec<Call>) -> Command {
+fn batch(
+    watched: Vec<(Key, Revision)>,
+    calls: Vec<Call>,
+    script_rights: Option<Rights>,
+) -> Command {
     let output_bytes_max = u32::try_from(limits::ANSWER_BYTES_MAX).expect("a few MiB");
     let looks_max = u32::try_from(limits::LOOKS_MAX).expect("a few million");
     let seed = runtime::random().random();
-    Command::Run(Box::new(Batch { watched, output_bytes_max, looks_max, seed, calls }))
+    Command::Run(Box::new(Batch {
+        watched,
+        output_bytes_max,
+        looks_max,
+        seed,
+        calls,
+        script_rights,
+    }))
 }
 
 fn outputs(answer: Answer) -> OutputsAnswer {

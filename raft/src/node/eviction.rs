@@ -2,7 +2,6 @@
 //! them go. See [`crate::shard::eviction`].
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::time::{Instant, timeout};
@@ -23,9 +22,6 @@ use crate::types::{GroupId, NodeId, ShardId};
 const OVER_PART: u64 = 8;
 /// What it may be over its bound by in any case: the largest entry, or one of a copy.
 const OVER_BYTES: u64 = 2 * limits::ENTRY_BYTES_MAX as u64;
-
-/// How long who changes the policy waits for nodes that do not follow it yet.
-const TOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How many keys were removed that nobody deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,12 +55,7 @@ impl Node {
         policy: Policy,
         deadline: Instant,
     ) -> Result<bool, RequestError> {
-        self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
-        let (_, changed) = self.inner.change_map(MetaCommand::Evict(policy), deadline).await?;
-        if changed {
-            self.inner.others_have_map(deadline.min(Instant::now() + TOLD_TIMEOUT)).await;
-        }
-        Ok(changed)
+        self.inner.change_settings(MetaCommand::Evict(policy), deadline).await
     }
 }
 

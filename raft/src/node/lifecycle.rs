@@ -91,7 +91,7 @@ impl Node {
         if inner.directory.member().is_some() {
             inner.join().await.map_err(StartError)?;
         }
-        Ok(Self { inner, route: Route::default() })
+        Ok(Self { inner, route: Route::default(), caller: None })
     }
 
     /// Hands leadership over and answers what peers have asked so far, by `deadline` at the latest,

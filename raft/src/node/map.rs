@@ -8,18 +8,22 @@
 //!        '--- waits until the table here is as new <--- replicated as any other command
 //! ```
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Inner;
-use super::api::{Answer, NodeFacts, Operation, RequestError, Route};
+use super::api::{Answer, NodeFacts, Operation, Refusal, RequestError, Route};
+use super::routing::RoutingTable;
 use crate::command::Command;
 use crate::command::meta::MetaCommand;
 use crate::types::{Epoch, ShardId};
 
 /// Time between two looks at what the others have told.
 const TOLD_LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a change of settings waits for nodes that do not have it yet.
+const TOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Inner {
     /// Waits until this node's map is at least what the meta shard had when this was called.
@@ -46,8 +50,35 @@ impl Inner {
         Ok((version, changed))
     }
 
+    /// Returns a map that has every change of settings that was acknowledged before.
+    pub(super) async fn newest_settings(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, RequestError> {
+        let (version, _) = self.ask_meta(&Operation::MapVersion, deadline).await?;
+        if self.has_map(version, deadline).await {
+            return Ok(self.table());
+        }
+        let (shard, node) = (ShardId::META, self.me());
+        Err(RequestError::NotApplied(Refusal::TooStale { shard, node, staleness_ms: None }))
+    }
+
+    /// Changes a setting of the cluster, and gives all nodes a moment to hear of it. Returns whether it changed anything.
+    pub(super) async fn change_settings(
+        &self,
+        command: MetaCommand,
+        deadline: Instant,
+    ) -> Result<bool, RequestError> {
+        self.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        let (_, changed) = self.change_map(command, deadline).await?;
+        if changed {
+            self.others_have_map(deadline.min(Instant::now() + TOLD_TIMEOUT)).await;
+        }
+        Ok(changed)
+    }
+
     /// Waits until all nodes in touch have the map that this one has, as far as they tell each second.
-    pub(super) async fn others_have_map(&self, deadline: Instant) {
+    async fn others_have_map(&self, deadline: Instant) {
         let meta = self.shards().into_iter().find(|it| it.group().shard == ShardId::META);
         let position = meta.and_then(|meta| meta.progress().borrow().position);
         let wanted = position.map(|position| position.index);

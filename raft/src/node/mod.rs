@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::shard::compaction::SnapshotQueue;
 use crate::clock::Clock;
 use crate::command::Command;
+use crate::data::access::Permission;
 use crate::disk::Disk;
 use crate::net::{Address, Net};
 use crate::runtime::{self, Task, watch};
@@ -26,6 +27,7 @@ use crate::transport::Transport;
 use crate::transport::token::Token;
 use crate::types::{GroupId, Key, NodeId, ShardId};
 
+pub mod access;
 pub mod api;
 mod bootstrap;
 pub mod cache;
@@ -148,6 +150,8 @@ pub struct Seams {
 pub struct Node {
     inner: Arc<Inner>,
     route: Route,
+    /// The user that it acts for. `None`: an administrator, or the node itself.
+    caller: Option<Arc<access::Caller>>,
 }
 
 struct Inner {
@@ -198,7 +202,7 @@ impl From<std::io::Error> for StartError {
 impl Node {
     /// Returns the same node, which takes this route with requests for shards that others lead.
     pub fn via(&self, route: Route) -> Self {
-        Self { inner: Arc::clone(&self.inner), route }
+        Self { route, ..self.clone() }
     }
 
     /// Returns the route that this one takes.
@@ -232,6 +236,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<WriteAnswer, RequestError> {
         assert!(command.slot().is_some(), "a client's command concerns a key");
+        self.permit(|rights| rights.check_command(&command))?;
         let answer = self.inner.serve(&Operation::Write(command), self.route, deadline).await?;
         let Answer::Write(answer) = answer else { unreachable!("it was a write") };
         Ok(answer)
@@ -244,6 +249,7 @@ impl Node {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<ReadAnswer, RequestError> {
+        self.permit(|rights| rights.check(&Permission::GET, [key.as_bytes()]))?;
         let operation = Operation::Read { query: Query::Get(key), consistency };
         let answer = self.inner.serve(&operation, self.route, deadline).await?;
         let Answer::Read(answer) = answer else { unreachable!("it was a read") };

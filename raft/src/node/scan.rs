@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -17,6 +18,7 @@ use super::api::{
     Answer, Consistency, Facts, Guarantee, Operation, Page, Refusal, RequestError, Scanned,
 };
 use super::{Inner, Node};
+use crate::data::access::Permission;
 use crate::limits;
 use crate::shard::scan::{Listed, Scan};
 use crate::types::{ClusterId, ShardId};
@@ -26,7 +28,35 @@ impl Node {
     /// `bytes_max`.
     ///
     /// A stale page goes back behind none of `seen`: where the page before it came from.
+    ///
+    /// A user's list goes through the prefixes that it may read, so that no cursor names a key of others.
     pub async fn list(
+        &self,
+        scan: Scan,
+        consistency: Consistency,
+        seen: &[Facts],
+        deadline: Instant,
+    ) -> Result<Page, RequestError> {
+        let permission = if scan.values { Permission::DUMP } else { Permission::SCAN };
+        let granted = self.permit(|rights| {
+            let parts = rights.within(&permission, &scan.prefix)?;
+            Ok(parts.into_iter().map(Bytes::copy_from_slice).collect())
+        })?;
+        let mut prefixes: Vec<Bytes> = granted.unwrap_or_else(|| vec![scan.prefix.clone()]);
+        let last = prefixes.pop().expect("without a prefix the list is refused");
+        prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
+        for prefix in prefixes {
+            let part = Scan { prefix, ..scan.clone() };
+            let mut page = self.page(part, consistency, seen, deadline).await?;
+            page.upto = page.upto.or_else(|| page.keys.last().map(|listed| listed.key.clone()));
+            if page.upto.is_some() {
+                return Ok(page);
+            }
+        }
+        self.page(Scan { prefix: last, ..scan }, consistency, seen, deadline).await
+    }
+
+    async fn page(
         &self,
         scan: Scan,
         consistency: Consistency,
@@ -44,7 +74,7 @@ impl Node {
             let operation = Operation::Scan { shard, scan: scan.clone(), consistency };
             let answer = Box::pin(self.inner.serve(&operation, self.route, deadline)).await?;
             let Answer::Scanned(scanned) = answer else { unreachable!("it was a scan") };
-            Ok(*scanned)
+            Ok::<_, RequestError>(*scanned)
         };
         let stretches = try_join_all(shards.into_iter().map(ask)).await?;
         Ok(merge(stretches, keys_max))

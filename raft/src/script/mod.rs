@@ -376,6 +376,12 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
         }
     };
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
+    let asked = Rc::clone(running);
+    let allows = move |_: &Lua, words: MultiValue| {
+        let words: Vec<_> = words.iter().filter_map(value::word).collect();
+        Ok(asked.stage.borrow().allows(&words))
+    };
+    redis.set("acl_check_cmd", lua.create_function(allows)?)?;
     redis.set("log", lua.create_function(|_, words: MultiValue| log(&words))?)?;
     let running = Rc::clone(running);
     let setresp = move |_: &Lua, version: Value| match value::number(&version) {

@@ -166,7 +166,6 @@ redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 
 -- What Redis has these for is always so here, or has no meaning.
 function redis.replicate_commands() return true end
 function redis.set_repl() end
-function redis.acl_check_cmd() return true end
 function redis.breakpoint() return false end
 function redis.debug() end
 

@@ -1,11 +1,11 @@
 //! The state as a stream of bytes: what snapshots hold, and what replicas are compared by.
 //!
 //! ```text
-//!   header    version u8 = 3, 4 or 5 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
-//!             in version 5: | next page u32 | uses counted u64 | pages u32
+//!   header    version u8 = 3 to 6 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
+//!             since version 5: | next page u32 | uses counted u64 | pages u32
 //!   each key, ascending
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
-//!   each page of the uses, in version 5
+//!   each page of the uses, since version 5
 //!   value     of a string its bytes; of a collection items u64 | item ...
 //!
 //!   slots, option, key: as in entries; type: see [`Form`]; item: see [`Collection::put_item`]
@@ -13,8 +13,9 @@
 //! ```
 //!
 //! Version 4 is written where something needs it: a map that says which release every node runs, or a
-//! collection, which no log has before; version 5 where keys are evicted, or a policy says so. Earlier versions are
-//! still read: version 1 had no map, and that of version 2 had nodes that never came or went.
+//! collection, which no log has before; version 5 where keys are evicted, or a policy says so; version 6 where
+//! there have been users. Earlier versions are still read:
+//! version 1 had no map, and that of version 2 had nodes that never came or went.
 //!
 //! Nothing else is in the stream, for nothing else is independent: the index of deadlines and the
 //! count of bytes follow from the keys. Keys past their deadline are in it until an entry removes
@@ -47,7 +48,9 @@ use crate::limits::CHUNK_BYTES;
 use crate::types::{Epoch, Key, LogTime, Release, Revision};
 
 /// The latest version.
-const CONTENT_VERSION: u8 = 5;
+const CONTENT_VERSION: u8 = 6;
+/// The version before users.
+const CONTENT_VERSION_EVICTING: u8 = 5;
 /// The version before eviction.
 const CONTENT_VERSION_TYPED: u8 = 4;
 /// The version that the first release reads.
@@ -61,8 +64,10 @@ impl State {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
         let is_first = self.meta.release() == Release::FIRST && !self.keyspace.has_collections();
         let uses = self.keyspace.uses();
-        let version = if self.meta.eviction() != Policy::NoEviction || !uses.pages().is_empty() {
+        let version = if self.meta.users().version != 0 {
             CONTENT_VERSION
+        } else if self.meta.eviction() != Policy::NoEviction || !uses.pages().is_empty() {
+            CONTENT_VERSION_EVICTING
         } else if is_first {
             CONTENT_VERSION_FIRST
         } else {
@@ -75,7 +80,7 @@ impl State {
         put_slots(&mut buffer, &self.slots);
         self.meta.put(&mut buffer, version);
         buffer.put_u64(self.keys());
-        if version == CONTENT_VERSION {
+        if CONTENT_VERSION_EVICTING <= version {
             let (next, counted) = uses.aging();
             buffer.put_u32(next);
             buffer.put_u64(counted);
@@ -240,7 +245,7 @@ impl Loader {
             }
             (None, None) => {
                 let (version, state, keys) = get_header(&mut input)?;
-                if version == CONTENT_VERSION {
+                if CONTENT_VERSION_EVICTING <= version {
                     self.uses = get_uses(&mut input)?;
                 }
                 (self.version, self.state) = (version, state);

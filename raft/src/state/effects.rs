@@ -107,8 +107,13 @@ impl State {
             let output_bytes_max =
                 u32::try_from(limits::SCRIPT_ANSWERS_BYTES_MAX).expect("some MiB");
             let Batch { looks_max, seed, .. } = *batch;
-            let watched = Vec::new();
-            Command::Run(Box::new(Batch { watched, output_bytes_max, looks_max, seed, calls }))
+            Command::Run(Box::new(Batch {
+                output_bytes_max,
+                looks_max,
+                seed,
+                calls,
+                ..Batch::default()
+            }))
         };
         if !self.owns_keys(batch.keys()) {
             return (instead(Vec::new()), CommandResult::WrongShard { epoch: self.epoch });

@@ -35,7 +35,9 @@ pub(super) mod cache;
 pub(super) mod eviction;
 mod init;
 pub(super) mod membership;
+mod setting;
 mod shards;
+pub(super) mod users;
 mod view;
 
 /// Says that the process runs and handles requests. It depends on nothing else: no restart would

@@ -9,12 +9,13 @@ use serde_json::Value;
 use steadfast_cli::api::command::Word;
 use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::Failure;
+use steadfast_raft::data::access::Permission;
+use steadfast_raft::data::{Failure, Operation};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Consistency, Route};
 
-use super::problem::refused;
+use super::problem::{forbidden, refused};
 use super::{body, request};
 use crate::http::auth;
 use crate::http::query::{Name, Query};
@@ -61,6 +62,11 @@ pub(super) fn parse(node: &Node, bytes: &[u8]) -> Result<Call, Box<Problem>> {
         return Err(refuse("a command is its name and its words: texts and numbers".to_owned()));
     };
     let rest = words.split_off(1);
+    // As it was sent: parsing makes another command of some.
+    if let Some((number, _)) = Operation::named(&words[0]) {
+        node.permit(|rights| rights.check(&Permission::of(number), []))
+            .map_err(|denied| forbidden(denied.to_string()))?;
+    }
     node.parse(&words[0], rest).map_err(|Failure(why)| refuse(why.into_owned()))
 }
 

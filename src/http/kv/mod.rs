@@ -5,6 +5,7 @@ use axum::http::{HeaderMap, Uri};
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::command::Command;
+use steadfast_raft::data::access::Permission;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{RequestError, Route};
@@ -92,6 +93,10 @@ async fn carry_out(
             };
         }
         Operation::Fetch(fetch) => {
+            // Others would wait for a value from one who cannot store it.
+            let may_store =
+                node.permit(|it| it.check(&Permission::SET, [fetch.wait.key.as_bytes()]));
+            may_store.map_err(|denied| problem::forbidden(denied.to_string()))?;
             let fetched = Box::pin(lease::read(&node, &fetch, draining.clone())).await;
             return match fetched {
                 Ok(Ok(fetched)) => Ok(answer::fetched(fetched, &fetch.wait.versions)),

@@ -117,7 +117,7 @@ pub(super) fn of_problem(status: u16) -> Value {
         415 => &[&["accept-encoding", header::IMPORT_LINES]],
         421 => &[&[header::LEADER, header::SHARD]],
         422 => &[FACTS],
-        503 => &[&["retry-after", header::IMPORT_LINES]],
+        429 | 503 => &[&["retry-after", header::IMPORT_LINES]],
         _ => &[&[header::IMPORT_LINES]],
     };
     references(&[&["cache-control", header::SERVER_TIMING][..], &more.concat()].concat())

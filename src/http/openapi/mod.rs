@@ -106,7 +106,7 @@ fn render() -> String {
         },
         "servers": [{ "url": "http://127.0.0.1:7301", "description": "A node; any takes any request." }],
         // Without a token at the nodes none is needed.
-        "security": [{}, { "token": [] }],
+        "security": [{}, { "token": [] }, { "password": [] }],
         "tags": [
             { "name": "keys", "description": "Keys and their values." },
             { "name": "cluster", "description": "Nodes and shards, and changes of them." },
@@ -117,7 +117,10 @@ fn render() -> String {
             "parameters": parameters::all(),
             "headers": headers::all(),
             "responses": responses,
-            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+            "securitySchemes": {
+                "token": { "type": "http", "scheme": "bearer" },
+                "password": { "type": "http", "scheme": "basic" },
+            },
             "schemas": schemas.definitions(),
         },
     });
@@ -128,7 +131,7 @@ fn render() -> String {
 
 /// Returns the statuses of a route's problems: its own, and those that any request can meet.
 fn statuses(route: &Route) -> BTreeSet<u16> {
-    route.problems.iter().copied().chain([401, 414, 431, 500]).collect()
+    route.problems.iter().copied().chain([401, 403, 414, 429, 431, 500]).collect()
 }
 
 /// Describes the problems of a status, with their codes.
@@ -154,7 +157,9 @@ fn tag(route: &Route) -> &'static str {
         "/v1/export",
         "/v1/import",
     ];
-    const CLUSTER: [&str; 6] = [
+    const CLUSTER: [&str; 8] = [
+        "/v1/users",
+        "/v1/roles",
         "/v1/cluster",
         "/v1/cache",
         "/v1/eviction",

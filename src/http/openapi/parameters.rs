@@ -67,6 +67,8 @@ fn of_members() -> Value {
             "name": "id", "in": "path", "required": true, "description": "A node's number.",
             "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
         },
+        "name": name("name", "The name of a user or role."),
+        "token_name": name("token", "The name of a token."),
         "operation": {
             "name": "id", "in": "path", "required": true, "description": "An operation's number.",
             "schema": { "type": "integer", "minimum": 0 },
@@ -196,4 +198,9 @@ fn query(name: &str, pattern: &str, what: &str) -> Value {
 fn condition(name: &str, pattern: &str, what: &str) -> Value {
     let schema = json!({ "type": "string", "pattern": pattern });
     json!({ "name": name, "in": "header", "description": what, "schema": schema })
+}
+
+fn name(name: &str, what: &str) -> Value {
+    let schema = json!({ "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$" });
+    json!({ "name": name, "in": "path", "required": true, "description": what, "schema": schema })
 }

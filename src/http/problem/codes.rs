@@ -140,6 +140,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         "`ttl=60s`, from 1 ms to a hundred years",
     ),
     code(
+        "bad-user",
+        &[400],
+        "a name, prefix, rule or password cannot be used",
+        "`detail` says why; see [roles](security.md#roles)",
+    ),
+    code(
         "bad-value",
         &[400],
         "a value in JSON is missing, there twice, or no base64url",
@@ -206,6 +212,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         &[415],
         "the body has a `Content-Encoding`, which would be lost",
         "send it as it is, or encode and decode it yourself",
+    ),
+    code(
+        "forbidden",
+        &[403],
+        "the user lacks the command, or a key or channel of it",
+        "`steadfast user list`, `steadfast role list`",
     ),
     code(
         "foreign-origin",
@@ -291,6 +303,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         "`Allow` lists those that it knows",
     ),
     code(
+        "name-in-use",
+        &[409],
+        "a user has the role, or a token has the name",
+        "take the role away first; give an overlap to replace the token",
+    ),
+    code(
         "no-answer",
         &[503],
         "a client's own word, of an item: the node that it went to did not answer",
@@ -307,6 +325,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         &[503],
         "the shard has no leader that a majority confirms",
         "is a majority up, and do nodes reach each other's peer ports? `steadfast cluster status`",
+    ),
+    code(
+        "no-such-name",
+        &[404],
+        "there is no such user, role or token",
+        "`steadfast user list`, `steadfast role list`",
     ),
     code("no-such-node", &[404], "there is no such node", "`steadfast cluster status` lists them"),
     code(
@@ -422,6 +446,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         "split it; see `GET /v1/limits`",
     ),
     code(
+        "too-many-logins",
+        &[429],
+        "many passwords from this address were wrong",
+        "correct the client that sends them, or log in by a token",
+    ),
+    code(
         "too-stale",
         &[503],
         "the replica is older than `max_staleness`, of unknown age, or behind what is asked for",
@@ -436,8 +466,8 @@ pub(in crate::http) const CODES: &[Code] = &[
     code(
         "unauthorized",
         &[401],
-        "the token is missing or wrong",
-        "is it the [token](security.md#the-token) that the nodes were started with?",
+        "the token or password is missing, wrong or expired",
+        "is it the [token](security.md#the-token) of the nodes, or one that `steadfast user list` shows?",
     ),
     code(
         "unknown-parameter",

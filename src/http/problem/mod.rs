@@ -78,7 +78,7 @@ pub(super) fn extended(status: u16, body: &impl Serialize) -> Response {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     match status {
         401 => drop(headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))),
-        503 => drop(headers.insert(RETRY_AFTER, RETRY_AFTER_S)),
+        429 | 503 => drop(headers.insert(RETRY_AFTER, RETRY_AFTER_S)),
         _ => {}
     }
     response
@@ -104,6 +104,12 @@ pub(super) fn refused(
         leader: None,
         expires_in_ms: None,
     })
+}
+
+/// Says that the user may not do this.
+pub(super) fn forbidden(detail: String) -> Box<Problem> {
+    let Kind { status, code, title, hint } = FORBIDDEN;
+    refused(status, code, title, detail, hint)
 }
 
 /// Says that a key that is read holds something else than a plain value.
@@ -180,6 +186,7 @@ pub(super) fn unready(why: String) -> Box<Problem> {
 /// Says why a request about a key has no answer.
 pub(super) fn request_error(error: &RequestError, wanted: Wanted, status: &Status) -> Box<Problem> {
     let (kind, outcome) = match error {
+        RequestError::NotApplied(Refusal::Forbidden { why }) => return forbidden(why.clone()),
         RequestError::NotApplied(refusal) => (of_refusal(refusal), Outcome::NotApplied),
         RequestError::Unknown(unknown) => (of_unknown(unknown), Outcome::Unknown),
         RequestError::Elsewhere(elsewhere) => return not_led_here(elsewhere),
@@ -251,6 +258,13 @@ pub(super) fn init_error(error: &InitError) -> Box<Problem> {
     }
 }
 
+const FORBIDDEN: Kind = Kind {
+    status: 403,
+    code: "forbidden",
+    title: "This user may not do that",
+    hint: "an administrator sees its rights by `steadfast user list` and `steadfast role list`",
+};
+
 /// What helps where the data has reached its bound.
 const MEMORY_FULL_HINT: &str = "delete keys, raise memory_max and restart, or have keys evicted, of which none gets more than a quarter: `steadfast cluster eviction allkeys-lfu`. Reads go on, and changes that do not grow the data";
 /// What helps where one key would have too much of it.
@@ -290,6 +304,7 @@ fn of_refusal(refusal: &Refusal) -> Kind {
             "The state here has not come that far",
             "retry, ask for more time with timeout, or read from a node that reaches the leader",
         ),
+        Refusal::Forbidden { .. } => FORBIDDEN,
         Refusal::OldRelease => kind(
             503,
             "old-release",
@@ -353,6 +368,7 @@ fn leader_of(error: &RequestError, status: &Status) -> Option<Leader> {
             | Refusal::Halted { shard, .. } => by_shard(shard),
             Refusal::NoCluster
             | Refusal::OldRelease
+            | Refusal::Forbidden { .. }
             | Refusal::Founding { .. }
             | Refusal::Overloaded { .. }
             | Refusal::LogFull { .. }
@@ -439,6 +455,7 @@ mod tests {
             match refusal {
                 Refusal::NoCluster
                 | Refusal::OldRelease
+                | Refusal::Forbidden { .. }
                 | Refusal::Founding { .. }
                 | Refusal::NoLeader { .. }
                 | Refusal::TooStale { .. }

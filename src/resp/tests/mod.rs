@@ -13,12 +13,16 @@ use steadfast_raft::node::api::InitRequest;
 use steadfast_raft::node::{Node, NodeConfig, Seams, Settings};
 use steadfast_raft::runtime::{spawn, with_seed};
 use steadfast_raft::snapshot::plain::PlainSnapshots;
+use steadfast_raft::transport::token::Token;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
 
 use super::connection;
 use super::port::Port;
+use crate::access::Gate;
+use crate::access::audit::Audit;
 
+mod access;
 mod channels;
 mod crowds;
 mod pops;
@@ -29,13 +33,18 @@ const PIPE_BYTES: usize = 64 << 10;
 
 /// Starts a node, founds a cluster of so many shards, and runs a test with it.
 pub(crate) fn with_node(shards: u32, test: impl AsyncFnOnce(Node)) {
+    with_node_and_token(shards, Token::default(), test);
+}
+
+/// Does the same with a node that has this token.
+pub(crate) fn with_node_and_token(shards: u32, token: Token, test: impl AsyncFnOnce(Node)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime needs nothing");
     runtime.block_on(with_seed(7, async {
-        let node = node().await;
+        let node = node(token).await;
         let nodes = vec![Address("m1:7401".into())];
         let request = InitRequest { nodes, shards, replicas: 3 };
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -47,7 +56,8 @@ pub(crate) fn with_node(shards: u32, test: impl AsyncFnOnce(Node)) {
 /// Does the same with the port of such a node, once it serves.
 fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
     with_node(shards, async |node| {
-        let port = Arc::new(Port::new(&node, 7501, None, 10_000));
+        let port =
+            Arc::new(Port::new(&node, Gate::new(Audit::default()).into(), 7501, None, 10_000));
         let mut client = Client::connect(&port);
         while !client.ask("SET ready 1").await.ends_with("+OK") {}
         assert_eq!(client.ask("DEL ready").await, ":1");
@@ -56,7 +66,7 @@ fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
     });
 }
 
-async fn node() -> Node {
+async fn node(token: Token) -> Node {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(7));
     // As the server does: not on the thread that serves.
     let open = || PlainSnapshots::open(Arc::clone(&disk), Path::new("/data/snapshots"));
@@ -74,7 +84,7 @@ async fn node() -> Node {
         http_advertise: "http://m1:7301".into(),
         seeds: Vec::new(),
         zone: None,
-        token: Default::default(),
+        token,
         settings: Settings::default(),
     };
     Node::start(config, seams).await.expect("it starts")

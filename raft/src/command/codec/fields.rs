@@ -186,3 +186,22 @@ fn get_bytes(input: &mut impl Buf, len: usize) -> Result<Bytes, DecodeError> {
 pub fn put_length16(out: &mut BytesMut, len: usize) {
     out.put_u16(u16::try_from(len).expect("a bound of limits.rs fits 16 bits"));
 }
+
+/// Appends items behind their number.
+pub fn put_list<I: IntoIterator<IntoIter: ExactSizeIterator>>(
+    out: &mut BytesMut,
+    items: I,
+    put: impl Fn(&mut BytesMut, I::Item),
+) {
+    let items = items.into_iter();
+    put_length16(out, items.len());
+    items.for_each(|item| put(out, item));
+}
+
+/// Takes off what [`put_list`] appended.
+pub fn get_list<B: Buf, T, C: FromIterator<T>>(
+    input: &mut B,
+    get: impl Fn(&mut B) -> Result<T, DecodeError>,
+) -> Result<C, DecodeError> {
+    (0..input.try_get_u16()?).map(|_| get(input)).collect()
+}

@@ -10,6 +10,7 @@
 //!              7 decide     at u64 | decision, see [`super::membership`]
 //!              8 release    major u16 | minor u16
 //!              9 evict      policy u8
+//!             10 users      see [`crate::command::access`]
 //!
 //!   addresses  peer text | http text
 //!   records    shards u16 | record ...
@@ -27,6 +28,7 @@ use super::fields::{
     get_bool, get_slots, get_text, put_length16, put_slots, put_text, slots_bytes,
 };
 use super::membership::{decision_bytes, get_decision, put_decision};
+use crate::command::access::Users;
 use crate::command::eviction::Policy;
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::limits;
@@ -41,6 +43,7 @@ const CHANGED: u8 = 6;
 const DECIDE: u8 = 7;
 const RELEASE: u8 = 8;
 const EVICT: u8 = 9;
+const USERS: u8 = 10;
 
 const CREATING: u8 = 0;
 const ACTIVE: u8 = 1;
@@ -58,6 +61,7 @@ pub(super) fn bytes(command: &MetaCommand) -> usize {
         MetaCommand::Joined { node: _ } | MetaCommand::Release(_) => 4,
         MetaCommand::Changed { .. } => 4 + 8 + 1,
         MetaCommand::Evict(_) => 1,
+        MetaCommand::Users(users) => users.bytes(),
         MetaCommand::Decide { at: _, decision } => 8 + decision_bytes(decision),
     }
 }
@@ -114,6 +118,10 @@ pub(super) fn put(out: &mut BytesMut, command: &MetaCommand) {
             out.put_u8(RELEASE);
             put_release(out, *release);
         }
+        MetaCommand::Users(users) => {
+            out.put_u8(USERS);
+            users.put(out);
+        }
         MetaCommand::Evict(policy) => {
             out.put_u8(EVICT);
             out.put_u8(*policy as u8);
@@ -151,6 +159,7 @@ pub(super) fn get(input: &mut Bytes) -> Result<MetaCommand, DecodeError> {
             Ok(MetaCommand::Decide { at, decision: Box::new(get_decision(input)?) })
         }
         RELEASE => Ok(MetaCommand::Release(get_release(input)?)),
+        USERS => Ok(MetaCommand::Users(Users::get(input)?.into())),
         EVICT => Ok(MetaCommand::Evict(Policy::from_tag(input.try_get_u8()?)?)),
         tag => Err(DecodeError::UnknownTag { what: "meta command", tag }),
     }

@@ -130,6 +130,9 @@ pub(super) fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
             });
         }
         Refusal::OldRelease => out.put_u8(12),
+        Refusal::Forbidden { .. } => {
+            unreachable!("rights are checked before a request is forwarded")
+        }
         Refusal::LogFull { node } => put_tagged_node(out, 5, *node),
         Refusal::DiskFull { node } => put_tagged_node(out, 6, *node),
         Refusal::MemoryFull { node, bound_bytes } => {

@@ -12,8 +12,10 @@
 //!   release major u16 | minor u16
 //!   in version 5:
 //!   policy of eviction u8
+//!   in version 6:
+//!   users
 //!
-//!   addresses, records, change, request: as in entries
+//!   addresses, records, change, request, users: as in entries
 //! ```
 
 use std::collections::BTreeMap;
@@ -21,6 +23,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::{Meta, NodePhase, NodeRecord, OperationRecord};
+use crate::command::access::Users;
 use crate::command::codec::membership::{
     get_change, get_request, get_text_option, put_change, put_request, put_text_option,
 };
@@ -70,6 +73,9 @@ impl Meta {
         if 5 <= content {
             out.put_u8(self.eviction as u8);
         }
+        if 6 <= content {
+            self.users.put(out);
+        }
     }
 
     /// Takes off what [`Meta::put`] appended in a stream of this version, which is 2 at least.
@@ -93,6 +99,9 @@ impl Meta {
         }
         if 5 <= content {
             meta.eviction = Policy::from_tag(input.try_get_u8()?)?;
+        }
+        if 6 <= content {
+            meta.users = Users::get(input)?.into();
         }
         Ok(meta)
     }

@@ -25,7 +25,9 @@
 //! 5. A shard has at most one change of members on its way (invariant 9 of the design).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use crate::command::access::Users;
 use crate::command::eviction::Policy;
 use crate::command::membership::{MembershipChange, Request};
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
@@ -52,6 +54,7 @@ pub struct Meta {
     release: Release,
     /// Which keys go when a node is full.
     eviction: Policy,
+    users: Arc<Users>,
 }
 
 /// A node in the map.
@@ -127,6 +130,11 @@ impl Meta {
         self.eviction
     }
 
+    /// Returns users and roles.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
     /// Returns the highest id that a node was given.
     pub fn last_node(&self) -> NodeId {
         self.last_node
@@ -200,6 +208,7 @@ impl Meta {
             }
             MetaCommand::Release(release) => self.release < *release,
             MetaCommand::Evict(policy) => self.eviction != *policy,
+            MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Decide { at, decision } => *at == self.version && self.allows(decision),
         }
     }
@@ -234,6 +243,7 @@ impl Meta {
             MetaCommand::Changed { shard, made, .. } => self.end_change(*shard, *made),
             MetaCommand::Release(release) => self.release = *release,
             MetaCommand::Evict(policy) => self.eviction = *policy,
+            MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Decide { decision, .. } => self.carry_out(decision, now),
         }
     }

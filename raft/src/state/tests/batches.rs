@@ -23,7 +23,8 @@ fn batches_and_their_answers_keep_their_bytes() {
     let key = Key::try_from(text("k")).expect("a short key");
     let calls = vec![call("SET", vec![text("k"), text("v")]), call("TTL", vec![text("k")])];
     let watched = vec![(key, Revision(7))];
-    let batch = Batch { watched, output_bytes_max: 9, looks_max: 5, seed: 3, calls };
+    let batch =
+        Batch { watched, output_bytes_max: 9, looks_max: 5, seed: 3, calls, script_rights: None };
     let mut out = BytesMut::new();
     batch.put(&mut out);
     assert_eq!(out.len(), batch.bytes());

@@ -284,8 +284,8 @@ fn check_refused(bytes: &[u8], error: LoadError) {
 #[test]
 fn what_is_no_content_is_refused() {
     let two = "0000000000000002";
-    let version = DecodeError::UnknownVersion { found: 6, known: 5 };
-    check_refused(&[6], version.into());
+    let version = DecodeError::UnknownVersion { found: 7, known: 6 };
+    check_refused(&[7], version.into());
     check_refused(&small_with(two, &[SMALL_B, SMALL_AB]), LoadError::Disorder);
     check_refused(&small_with(two, &[SMALL_B, SMALL_B]), LoadError::Disorder);
     let few = small_with("0000000000000003", &[SMALL_AB, SMALL_B]);

@@ -293,6 +293,7 @@ impl Plain {
             | MetaCommand::Changed { .. }
             | MetaCommand::Release(_)
             | MetaCommand::Evict(_)
+            | MetaCommand::Users(_)
             | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),
             MetaCommand::Announce { node, addresses } => {
                 for (_, told) in self.nodes.iter_mut().filter(|(it, _)| it == node) {
@@ -339,6 +340,7 @@ fn is_in_plain_words(command: &Command) -> bool {
                 | MetaCommand::Changed { .. }
                 | MetaCommand::Release(_)
                 | MetaCommand::Evict(_)
+                | MetaCommand::Users(_)
                 | MetaCommand::Decide { .. }
         )
     )

@@ -136,3 +136,37 @@ async fn an_acceptor_proves_itself_too() {
     })
     .await;
 }
+
+/// The port for nodes knows no users: a user's token is a wrong one there, as none is.
+#[tokio::test(start_paused = true)]
+async fn no_kind_of_request_is_served_without_the_token() {
+    with_seed(45, async {
+        let fabric = Fabric::new(45);
+        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), spec(2, ONE)).await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
+        let (presented, to) = (Spec::node(1).presented(), Some(NodeId(2)));
+        let hello = Message::Hello(Hello { purpose: Purpose::Requests, to, presented });
+        let send = async |kind: Kind, token: Token| {
+            let mut stream = fabric.host("h1").connect(&address(2)).await.unwrap();
+            handshake::send(&mut stream.writer, &hello).await.unwrap();
+            let mut transcript = Transcript::new(&token);
+            transcript.add(&hello);
+            transcript.add(&handshake::receive(&mut stream.reader).await.unwrap());
+            let proof = transcript.prove([7; 32]).encode();
+            let request = [&proof[..], &[0, 0, 0, 17, kind as u8], &[0; 16]].concat();
+            stream.writer.write_all(&request).await.unwrap();
+            (handshake::receive(&mut stream.reader).await.unwrap(), stream)
+        };
+        for kind in Kind::ALL {
+            for wrong in [Token::default(), token(OTHER)] {
+                let (answer, mut stream) = send(kind, wrong).await;
+                assert!(matches!(answer, Message::Refusal(_)), "{kind:?}: {answer:?}");
+                assert!(stream.reader.read_u8().await.is_err(), "{kind:?} was answered");
+            }
+        }
+        assert_eq!((b.asked().len(), b.exchanges.lock().unwrap().len()), (0, 0));
+        let _open = send(Kind::Forward, token(ONE)).await;
+        wait(|| b.asked().len() == 1).await;
+    })
+    .await;
+}

@@ -145,8 +145,9 @@ async fn take_in(app: &App, asker: &Asker, request: Request) -> Handled {
     body::check_json(&head.headers, JOIN_EXAMPLE)?;
     let options = ChangeOptions::parse(&head.uri, asker.client.address, started)?;
     body::check_length(&head.headers, BODY_BYTES_MAX)?;
-    let asked = parse_join(&body::read(body, BODY_BYTES_MAX, options.deadline).await?)?;
-    carry_out(&app.node, &asked, &options).await
+    let body = body::read(body, BODY_BYTES_MAX, options.deadline).await?;
+    let answer = carry_out(&app.node, &parse_join(&body)?, &options).await?;
+    Ok(auth::audited(answer, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Does something to the node that the path names.

@@ -1,18 +1,6 @@
-//! The one table of routes: who answers a request, and what the interface's description says of it.
-//!
-//! ```text
-//!   method, path  -->  Route  -->  handler    request -> answer or problem
-//!                        |         label      what it is counted under
-//!                        |         is_open    answered without the token
-//!                        +------>  the rest   /openapi.json, docs/openapi.json
-//! ```
+//! The one table of routes.
 
-use axum::extract::Request;
-use axum::http::header::ALLOW;
-use axum::http::{HeaderValue, Method, Uri};
-use axum::response::Response;
-use futures_util::future::BoxFuture;
-use schemars::{Schema, SchemaGenerator};
+use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
 use steadfast_cli::api::bulk::ImportAnswer;
 use steadfast_cli::api::cache::{CacheView, TopKeys};
@@ -26,69 +14,14 @@ use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::list::ListAnswer;
 use steadfast_cli::api::many::{BatchRequest, ManyAnswer, MgetRequest};
 use steadfast_cli::api::membership::{JoinRequest, Operation, Operations, Plan};
-use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::routing::Routing;
 use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
+use steadfast_cli::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
+use steadfast_raft::data::access::Need;
 
-use super::connection::Asker;
-use super::control::{cache, eviction, membership};
-use super::problem::{refused, response};
-use super::query::{self, Query};
-use super::{App, bulk, control, kv, list, many};
-
-/// What comes of a request.
-pub(super) type Handled = Result<Response, Box<Problem>>;
-
-/// Who answers a request.
-#[derive(Clone, Copy)]
-enum Handler {
-    /// Shows what the node knows by itself. It takes no parameters.
-    View(fn(&App) -> Handled),
-    /// Does all else.
-    Call(for<'a> fn(&'a App, &'a Asker, Request) -> BoxFuture<'a, Handled>),
-}
-
-/// Makes the schema of a wire type.
-type OfType = fn(&mut SchemaGenerator) -> Schema;
-
-/// What a request carries.
-pub(super) enum Body {
-    None,
-    Bytes,
-    Lines,
-    Json(OfType),
-}
-
-/// What an answer carries.
-pub(super) enum Answer {
-    Empty,
-    Bytes,
-    Lines,
-    Text,
-    Metrics,
-    Json(OfType),
-}
-
-/// One method of one path.
-pub(super) struct Route {
-    pub(super) method: &'static str,
-    /// `{key}` is all that is left of a path, `{id}` one part of it.
-    pub(super) path: &'static str,
-    handler: Handler,
-    /// What its requests are counted under, see [`Route::label`].
-    label: &'static str,
-    /// Whether it is answered without the token: whoever starts and stops processes looks there, and
-    /// learns nothing else.
-    pub(super) is_open: bool,
-    pub(super) name: &'static str,
-    pub(super) summary: &'static str,
-    pub(super) parameters: &'static [&'static str],
-    pub(super) body: Body,
-    /// Status, what it says, and what comes with it.
-    pub(super) answers: &'static [(u16, &'static str, Answer)],
-    /// Statuses of problems that a client should expect beside those that any request can meet.
-    pub(super) problems: &'static [u16],
-}
+use super::{Answer, Body, Handled, Handler, Route};
+use crate::http::control::{cache, eviction, membership, users};
+use crate::http::{App, bulk, control, kv, list, many};
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
 const GO_THERE: (u16, &str, Answer) = (307, "Another node leads: ask at Location.", Answer::Empty);
@@ -124,18 +57,18 @@ const fn key(
     body: Body,
     handler: Handler,
 ) -> Route {
-    let (answers, problems) = match method.as_bytes() {
-        b"GET" => (READS, READ_PROBLEMS),
-        b"HEAD" => (HEADS, READ_PROBLEMS),
-        b"PUT" => (STORES, WRITE_PROBLEMS),
-        _ => (REMOVES, WRITE_PROBLEMS),
+    let (need, answers, problems) = match method.as_bytes() {
+        b"GET" => (Need::Read, READS, READ_PROBLEMS),
+        b"HEAD" => (Need::Read, HEADS, READ_PROBLEMS),
+        b"PUT" => (Need::Write, STORES, WRITE_PROBLEMS),
+        _ => (Need::Write, REMOVES, WRITE_PROBLEMS),
     };
     Route {
         method,
         path: "/v1/kv/{key}",
         handler,
         label: "kv",
-        is_open: false,
+        need,
         name,
         summary,
         parameters,
@@ -145,7 +78,7 @@ const fn key(
     }
 }
 
-/// Shows what the node knows.
+/// Shows what the node knows, to any user.
 #[expect(clippy::too_many_arguments, reason = "they are a row of the table")]
 const fn view(
     path: &'static str,
@@ -160,7 +93,7 @@ const fn view(
         path,
         handler: Handler::View(show),
         label,
-        is_open: false,
+        need: Need::Login,
         name,
         summary,
         parameters: &[],
@@ -183,7 +116,7 @@ const fn change(
         path,
         handler,
         label: "cluster",
-        is_open: false,
+        need: Need::Admin,
         name,
         summary,
         parameters: &["node", "dry_run", "plan", "reason", "timeout"],
@@ -218,6 +151,25 @@ const fn change_all(
     }
 }
 
+const USERS: &[(u16, &str, Answer)] =
+    &[(200, "Users and roles.", Answer::Json(SchemaGenerator::subschema_for::<UsersView>))];
+
+/// Changes who may do what.
+const fn access(
+    method: &'static str,
+    path: &'static str,
+    name: &'static str,
+    summary: &'static str,
+    handler: Handler,
+) -> Route {
+    Route {
+        parameters: &["name", "timeout"],
+        answers: USERS,
+        problems: &[400, 404, 408, 409, 413, 415, 503, 504],
+        ..change(method, path, name, summary, handler)
+    }
+}
+
 const READ: &[&str] = &[
     "key",
     "consistency",
@@ -234,7 +186,8 @@ const READ: &[&str] = &[
     "route",
 ];
 
-const GET: Route = key("GET", "get", "Reads a key.", READ, Body::None, Handler::Call(kv::get));
+pub(super) const GET: Route =
+    key("GET", "get", "Reads a key.", READ, Body::None, Handler::Call(kv::get));
 
 /// Counting, at a path that carries the key.
 const INCREMENT: Route = Route {
@@ -242,7 +195,7 @@ const INCREMENT: Route = Route {
     path: "/v1/incr/{key}",
     handler: Handler::Call(kv::add),
     label: "incr",
-    is_open: false,
+    need: Need::Write,
     name: "increment",
     summary: "Adds to the number under a key.",
     parameters: &["key", "timeout", "if_match", "if_absent", "route"],
@@ -255,7 +208,7 @@ const INCREMENT: Route = Route {
 };
 
 /// All routes. Those of keys come first: they are the hot path.
-pub(super) const ROUTES: &[Route] = &[
+pub(in crate::http) const ROUTES: &[Route] = &[
     GET,
     key("HEAD", "head", "Reads a key's version.", READ, Body::None, Handler::Call(kv::get)),
     key(
@@ -302,7 +255,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/kv",
         handler: Handler::Call(list::serve),
         label: "list",
-        is_open: false,
+        need: Need::Read,
         name: "list",
         summary: "Lists keys in order over all shards, a page at a time.",
         parameters: &[
@@ -325,7 +278,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/txn",
         handler: Handler::Call(kv::transact),
         label: "txn",
-        is_open: false,
+        need: Need::Write,
         name: "transact",
         summary: "Carries out several operations in one slot, all or none.",
         parameters: &["timeout", "route"],
@@ -341,7 +294,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/command",
         handler: Handler::Call(kv::command),
         label: "command",
-        is_open: false,
+        need: Need::Write,
         name: "command",
         summary: "Carries out any operation on data, in the words of its command.",
         parameters: &["consistency", "max_staleness", "min_revision", "timeout", "route"],
@@ -361,7 +314,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/mget",
         handler: Handler::Call(many::mget),
         label: "mget",
-        is_open: false,
+        need: Need::Read,
         name: "mget",
         summary: "Reads many keys, each by itself.",
         parameters: &["consistency", "max_staleness", "timeout", "route_many"],
@@ -374,7 +327,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/batch",
         handler: Handler::Call(many::batch),
         label: "batch",
-        is_open: false,
+        need: Need::Write,
         name: "batch",
         summary: "Carries out many operations, each by itself.",
         parameters: &["timeout", "route_many"],
@@ -387,7 +340,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/export",
         handler: Handler::Call(bulk::export),
         label: "export",
-        is_open: false,
+        need: Need::Read,
         name: "export",
         summary: "Streams keys with their values, a line of JSON each.",
         parameters: &["prefix", "export_cursor", "consistency", "max_staleness", "timeout"],
@@ -400,7 +353,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/import",
         handler: Handler::Call(bulk::import),
         label: "import",
-        is_open: false,
+        need: Need::Write,
         name: "import",
         summary: "Stores the keys of an export.",
         parameters: &["first_line", "only_absent", "timeout"],
@@ -417,7 +370,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/cluster/init",
         handler: Handler::Call(control::init),
         label: "cluster",
-        is_open: false,
+        need: Need::Admin,
         name: "init",
         summary: "Founds a cluster, or says that it is founded.",
         parameters: &["timeout"],
@@ -481,7 +434,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/cache/keys",
         handler: Handler::Call(cache::keys),
         label: "cluster",
-        is_open: false,
+        need: Need::Admin,
         name: "topKeys",
         summary: "Which keys of the shards that this node leads are largest, or used most.",
         parameters: &["by", "limit"],
@@ -502,7 +455,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/eviction",
         handler: Handler::Call(eviction::set),
         label: "cluster",
-        is_open: false,
+        need: Need::Admin,
         name: "setEviction",
         summary: "Says which keys go when a node is full.",
         parameters: &["timeout"],
@@ -527,7 +480,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/shards/{id}/hash",
         handler: Handler::Call(control::hash),
         label: "cluster",
-        is_open: false,
+        need: Need::Admin,
         name: "hash",
         summary: "The hash of the replica's state at this node.",
         parameters: &["shard"],
@@ -540,7 +493,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/shards/{id}/transfer-leader",
         handler: Handler::Call(control::transfer_leader),
         label: "cluster",
-        is_open: false,
+        need: Need::Admin,
         name: "transferLeader",
         summary: "Has a node lead the shard.",
         parameters: &["shard", "timeout"],
@@ -557,7 +510,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/shards/{id}/snapshot",
         handler: Handler::Call(control::snapshot),
         label: "cluster",
-        is_open: false,
+        need: Need::Admin,
         name: "snapshot",
         summary: "Takes a snapshot of the replica at this node.",
         parameters: &["shard", "timeout"],
@@ -570,7 +523,7 @@ pub(super) const ROUTES: &[Route] = &[
         problems: &[400, 403, 404, 408, 413, 503, 504],
     },
     Route {
-        is_open: true,
+        need: Need::Nothing,
         ..view(
             "/livez",
             "node",
@@ -581,7 +534,7 @@ pub(super) const ROUTES: &[Route] = &[
         )
     },
     Route {
-        is_open: true,
+        need: Need::Nothing,
         problems: &[503],
         ..view(
             "/readyz",
@@ -597,7 +550,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/metrics",
         handler: Handler::Call(control::metrics),
         label: "node",
-        is_open: false,
+        need: Need::Login,
         name: "metrics",
         summary: "Metrics.",
         parameters: &[],
@@ -680,7 +633,7 @@ pub(super) const ROUTES: &[Route] = &[
         path: "/v1/operations/{id}",
         handler: Handler::Call(membership::operation),
         label: "cluster",
-        is_open: false,
+        need: Need::Login,
         name: "operation",
         summary: "How far an operation is.",
         parameters: &["operation"],
@@ -692,133 +645,72 @@ pub(super) const ROUTES: &[Route] = &[
         )],
         problems: &[404, 503],
     },
+    Route {
+        need: Need::Admin,
+        problems: &[503],
+        ..view(
+            "/v1/users",
+            "cluster",
+            "users",
+            "Users, their tokens, and roles.",
+            users::show,
+            USERS,
+        )
+    },
+    Route {
+        body: Body::Json(SchemaGenerator::subschema_for::<UserRequest>),
+        ..access(
+            "POST",
+            "/v1/users/{name}",
+            "setUser",
+            "Creates or changes a user.",
+            Handler::Call(users::set_user),
+        )
+    },
+    access(
+        "DELETE",
+        "/v1/users/{name}",
+        "deleteUser",
+        "Deletes a user.",
+        Handler::Call(users::delete),
+    ),
+    Route {
+        parameters: &["name", "token_name", "timeout"],
+        body: Body::Json(SchemaGenerator::subschema_for::<TokenRequest>),
+        answers: &[(201, "The token.", Answer::Json(SchemaGenerator::subschema_for::<NewToken>))],
+        ..access(
+            "POST",
+            "/v1/users/{name}/tokens/{token}",
+            "createToken",
+            "Makes a token.",
+            Handler::Call(users::create_token),
+        )
+    },
+    Route {
+        parameters: &["name", "token_name", "timeout"],
+        ..access(
+            "DELETE",
+            "/v1/users/{name}/tokens/{token}",
+            "revokeToken",
+            "Ends a token.",
+            Handler::Call(users::delete),
+        )
+    },
+    Route {
+        body: Body::Json(SchemaGenerator::subschema_for::<RoleRequest>),
+        ..access(
+            "PUT",
+            "/v1/roles/{name}",
+            "setRole",
+            "Creates or replaces a role.",
+            Handler::Call(users::set_role),
+        )
+    },
+    access(
+        "DELETE",
+        "/v1/roles/{name}",
+        "deleteRole",
+        "Deletes a role.",
+        Handler::Call(users::delete),
+    ),
 ];
-
-/// Finds the route of a request.
-pub(super) fn find(method: &Method, uri: &Uri) -> Option<&'static Route> {
-    let route = at(uri.path()).find(|route| route.takes(method))?;
-    // A key that no path carries is read where keys are listed.
-    Some(if route.name == "list" && query::has(uri, "key64") { &GET } else { route })
-}
-
-/// Returns what a request is counted under: few words, whatever clients send. One that waits takes as long
-/// as its client wants, which says nothing of how long reads take.
-pub(super) fn label(route: Option<&Route>, uri: &Uri) -> &'static str {
-    match route.or_else(|| at(uri.path()).next()).map_or("none", |route| route.label) {
-        "kv" if query::has(uri, "wait") || query::has(uri, "on_miss") => "wait",
-        label => label,
-    }
-}
-
-/// Says that no route takes a request, and what can be asked instead.
-pub(super) fn refusal(method: &Method, uri: &Uri) -> Response {
-    let path = uri.path();
-    let does: Vec<_> = at(path)
-        .map(|route| {
-            let (first, rest) = route.summary.split_at(1);
-            let what = rest.strip_suffix('.').unwrap_or(rest);
-            format!("{} {}{what}", route.method, first.to_lowercase())
-        })
-        .collect();
-    if does.is_empty() {
-        let detail = format!("there is nothing at {path}");
-        let hint = "keys are at /v1/kv/KEY; see also /v1/cluster, /v1/operations, /v1/routing, \
-             /v1/limits, /v1/version, /openapi.json, /livez, /readyz, /metrics";
-        return response(&refused(404, "no-such-route", "There is nothing here", detail, hint));
-    }
-    let detail = format!("{method} cannot be done to {path}");
-    let hint = does.join("; ");
-    let mut response = response(&refused(405, "method-not-allowed", "Wrong method", detail, &hint));
-    response.headers_mut().insert(ALLOW, allowed(path));
-    response
-}
-
-/// Returns the methods that a path knows.
-pub(super) fn allowed(path: &str) -> HeaderValue {
-    const METHODS: [Method; 6] =
-        [Method::GET, Method::HEAD, Method::PUT, Method::DELETE, Method::POST, Method::OPTIONS];
-    let known = METHODS.iter().filter(|method| at(path).any(|route| route.takes(method)));
-    let known: Vec<_> = known.map(Method::as_str).collect();
-    HeaderValue::try_from(known.join(", ")).expect("letters and commas")
-}
-
-/// Returns the routes of a path, one for each method.
-fn at(path: &str) -> impl Iterator<Item = &'static Route> {
-    ROUTES.iter().filter(move |route| fits(route.path, path))
-}
-
-/// Whether a path has the form of a route's.
-fn fits(form: &str, path: &str) -> bool {
-    let Some((before, form)) = form.split_once('{') else { return form == path };
-    let Some(path) = path.strip_prefix(before) else { return false };
-    let (name, form) = form.split_once('}').expect("braces come in pairs");
-    let part = if name == "key" { path } else { path.split('/').next().unwrap_or_default() };
-    (name == "key" || !part.is_empty()) && fits(form, &path[part.len()..])
-}
-
-impl Route {
-    /// Whether requests of this method are answered here. What can be read can be asked for without its body;
-    /// and balancers send OPTIONS to see whether a node lives.
-    fn takes(&self, method: &Method) -> bool {
-        self.method == method.as_str()
-            || self.method == "GET"
-                && (*method == Method::HEAD || self.is_open && *method == Method::OPTIONS)
-    }
-
-    /// Answers a request.
-    pub(super) async fn answer(&self, app: &App, asker: &Asker, request: Request) -> Handled {
-        match self.handler {
-            Handler::View(show) => {
-                // Balancers add to probes what they like.
-                if !self.is_open {
-                    Query::parse(request.uri(), &[])?;
-                }
-                show(app)
-            }
-            Handler::Call(call) => call(app, asker, request).await,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn found(method: &Method, target: &str) -> (Option<&'static str>, &'static str) {
-        let uri = target.parse().expect("a target");
-        let route = find(method, &uri);
-        (route.map(|route| route.name), label(route, &uri))
-    }
-
-    #[test]
-    fn requests_find_their_route_and_label() {
-        let get = |target| found(&Method::GET, target);
-        assert_eq!(get("/v1/kv/a/b"), (Some("get"), "kv"));
-        assert_eq!(get("/v1/kv/"), (Some("get"), "kv"), "an empty key is refused there");
-        assert_eq!(get("/v1/kv?timeout=1s&key64=YQ"), (Some("get"), "kv"));
-        assert_eq!(get("/v1/kv/a?timeout=1s&wait=30s"), (Some("get"), "wait"));
-        assert_eq!(get("/v1/kv?prefix=a"), (Some("list"), "list"));
-        assert_eq!(found(&Method::HEAD, "/v1/kv?limit=3"), (Some("list"), "list"));
-        assert_eq!(found(&Method::PUT, "/v1/kv?key64=YQ"), (Some("put64"), "kv"));
-        assert_eq!(get("/v1/shards/3/hash"), (Some("hash"), "cluster"));
-        assert_eq!(get("/v1/shards//hash"), (None, "none"));
-        assert_eq!(get("/v1/shards/3/hash/x"), (None, "none"));
-        assert_eq!(found(&Method::OPTIONS, "/readyz?x=1"), (Some("readyz"), "node"));
-        assert_eq!(found(&Method::OPTIONS, "/metrics"), (None, "node"));
-        assert_eq!(get("/v1/incr/a"), (None, "incr"));
-        assert_eq!(get("/wp-admin"), (None, "none"));
-    }
-
-    #[test]
-    fn a_wrong_method_is_told_the_right_ones() {
-        let refused = |path| {
-            let response = refusal(&Method::PATCH, &Uri::from_static(path));
-            (response.status().as_u16(), response.headers().get(ALLOW).cloned())
-        };
-        let allow = |methods| Some(HeaderValue::from_static(methods));
-        assert_eq!(refused("/v1/kv/k"), (405, allow("GET, HEAD, PUT, DELETE")));
-        assert_eq!(refused("/v1/cluster/nodes"), (405, allow("GET, HEAD, POST")));
-        assert_eq!(refused("/livez"), (405, allow("GET, HEAD, OPTIONS")));
-        assert_eq!(refused("/nothing"), (404, None));
-    }
-}

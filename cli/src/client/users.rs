@@ -1,0 +1,63 @@
+//! Calls about users, their tokens, and roles. They are for administrators.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::Method;
+
+use super::{Call, Client, ClientError};
+use crate::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-').remove(b'@');
+
+impl Client {
+    /// Returns all users and roles.
+    pub async fn users(&self) -> Result<UsersView, ClientError> {
+        let call = Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/users".to_owned()) };
+        self.send(call).await?.json(false)
+    }
+
+    /// Creates or replaces a role.
+    pub async fn set_role(&self, name: &str, role: &RoleRequest) -> Result<UsersView, ClientError> {
+        let call = Call { method: Method::PUT, ..Call::post_json(path(&["roles", name]), role) };
+        self.send(call).await?.json(true)
+    }
+
+    /// Deletes a role that no user has.
+    pub async fn delete_role(&self, name: &str) -> Result<UsersView, ClientError> {
+        self.send(Call::new(Method::DELETE, path(&["roles", name]))).await?.json(true)
+    }
+
+    /// Creates or changes a user.
+    pub async fn set_user(&self, name: &str, user: &UserRequest) -> Result<UsersView, ClientError> {
+        let call = |user| Call::post_json(path(&["users", name]), user);
+        let password = user.password.as_ref().map(|_| "PASSWORD".to_owned());
+        let shown = UserRequest { password, ..user.clone() };
+        self.send(Call { shown_body: Some(call(&shown).body), ..call(user) }).await?.json(true)
+    }
+
+    /// Deletes a user, with its tokens.
+    pub async fn delete_user(&self, name: &str) -> Result<UsersView, ClientError> {
+        self.send(Call::new(Method::DELETE, path(&["users", name]))).await?.json(true)
+    }
+
+    /// Makes a token for a user.
+    pub async fn create_token(
+        &self,
+        user: &str,
+        name: &str,
+        token: &TokenRequest,
+    ) -> Result<NewToken, ClientError> {
+        self.send(Call::post_json(path(&["users", user, "tokens", name]), token)).await?.json(true)
+    }
+
+    /// Ends a token, and one that it is replacing.
+    pub async fn revoke_token(&self, user: &str, name: &str) -> Result<UsersView, ClientError> {
+        self.send(Call::new(Method::DELETE, path(&["users", user, "tokens", name])))
+            .await?
+            .json(true)
+    }
+}
+
+fn path(parts: &[&str]) -> String {
+    let parts = parts.iter().map(|part| utf8_percent_encode(part, ESCAPED).to_string());
+    format!("/v1/{}", parts.collect::<Vec<_>>().join("/"))
+}

@@ -1,0 +1,216 @@
+//! `steadfast role`, `steadfast user` and `steadfast token`: who may do what.
+
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use super::{CommandError, text};
+use crate::api::users::{RoleRequest, TokenRequest, UserRequest};
+use crate::client::Client;
+use crate::output::Output;
+use crate::output::users::Access;
+
+/// Most bytes that are read of a password's file: more than any password has.
+const PASSWORD_FILE_BYTES_MAX: u64 = 8 << 10;
+
+/// What `--help` says first.
+pub(super) const ROLE_HELP: &str = "\
+Says what users may do: on which keys, and by which commands.
+
+Examples:
+  steadfast role set shop --write shop/ --read prices/ --watch prices/
+  steadfast role set reports --read '*' --commands=-@dangerous
+  steadfast role set ops --admin
+  steadfast role list
+  steadfast role delete reports";
+
+/// What `--help` says first.
+pub(super) const USER_HELP: &str = "\
+Manages the people and programs that log in. Changes hold for open connections, too.
+
+Examples:
+  steadfast user set web --role shop                    it logs in by a token
+  steadfast user set ada --role ops --password-file -   asks for a password
+  steadfast user set ada --disable
+  steadfast user list
+  steadfast user delete ada";
+
+/// What `--help` says first.
+pub(super) const TOKEN_HELP: &str = "\
+Makes and revokes tokens. One serves as --token-file, as bearer token, and as password of Redis clients.
+
+Examples:
+  steadfast token create web prod --ttl 90d > web.token
+  steadfast token create web prod --ttl 90d --overlap 1h > new.token   the old one ends in an hour
+  steadfast token revoke web prod
+  steadfast user list                                                  shows names and expiry";
+
+/// The commands about roles.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Role {
+    /// List roles
+    #[command(long_about = ROLE_HELP)]
+    List,
+    /// Create a role, or replace all that it allows
+    #[command(long_about = ROLE_HELP)]
+    Set {
+        /// The role
+        name: String,
+        /// Keys that may be read; '*' is all. Repeat it for more, as the next three
+        #[arg(long, value_name = "PREFIX")]
+        read: Vec<String>,
+        /// Keys that may be written and read
+        #[arg(long, value_name = "PREFIX")]
+        write: Vec<String>,
+        /// Keys whose changes may be followed
+        #[arg(long, value_name = "PREFIX")]
+        watch: Vec<String>,
+        /// Channels that may be published and subscribed to
+        #[arg(long = "channel", value_name = "PREFIX")]
+        channels: Vec<String>,
+        /// Only these commands, as in @string,del, or all but these, as in -@scripting [default: all]
+        #[arg(long, value_name = "RULES", allow_hyphen_values = true)]
+        commands: Vec<String>,
+        /// Everything, also users and the cluster
+        #[arg(long, conflicts_with_all = ["read", "write", "watch", "channels", "commands"])]
+        admin: bool,
+    },
+    /// Delete a role that no user has
+    #[command(long_about = ROLE_HELP)]
+    Delete {
+        /// The role
+        name: String,
+    },
+}
+
+/// The commands about users.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum User {
+    /// List users, with their roles and tokens
+    #[command(long_about = USER_HELP)]
+    List,
+    /// Create a user, or change what is named
+    #[command(long_about = USER_HELP)]
+    Set {
+        /// The user
+        name: String,
+        /// All its roles, with commas between them; '' for none
+        #[arg(long = "role", value_name = "ROLES", value_delimiter = ',')]
+        roles: Option<Vec<String>>,
+        /// Take its password from this file; - asks for it, or reads standard input
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+        /// Lock it out, and keep all that it has
+        #[arg(long, conflicts_with = "enable")]
+        disable: bool,
+        /// Let it in again
+        #[arg(long)]
+        enable: bool,
+    },
+    /// Delete a user, with its tokens
+    #[command(long_about = USER_HELP)]
+    Delete {
+        /// The user
+        name: String,
+    },
+}
+
+/// The commands about tokens.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Token {
+    /// Make a token, and print it this once
+    #[command(long_about = TOKEN_HELP)]
+    Create {
+        /// Whom it logs in
+        user: String,
+        /// What it is called in lists and in the audit log
+        name: String,
+        /// How long it is valid, such as 90d [default: until it is revoked]
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<String>,
+        /// Replace the token of this name, which stays valid for so long
+        #[arg(long, value_name = "DURATION")]
+        overlap: Option<String>,
+    },
+    /// End a token at once
+    #[command(long_about = TOKEN_HELP)]
+    Revoke {
+        /// Whose it is
+        user: String,
+        /// What it is called
+        name: String,
+    },
+}
+
+impl Role {
+    /// Carries it out.
+    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+        Ok(Output::Access(match self {
+            Self::List => Access::Roles(client.users().await?),
+            Self::Set { name, read, write, watch, channels, commands, admin } => {
+                let rules = commands.join(",").replace(", ", ",");
+                // An empty rule is sent, and refused: none would allow all commands.
+                let rules = rules.split([',', ' ']).filter(|_| !commands.is_empty());
+                let commands = rules.map(str::to_owned).collect();
+                let role = RoleRequest { admin, read, write, watch, channels, commands };
+                let mut view = client.set_role(&name, &role).await?;
+                view.roles.retain(|other, _| *other == name);
+                Access::Roles(view)
+            }
+            Self::Delete { name } => client.delete_role(&name).await.map(|_| Access::Deleted)?,
+        }))
+    }
+}
+
+impl User {
+    /// Carries it out.
+    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+        Ok(Output::Access(match self {
+            Self::List => Access::Users(client.users().await?),
+            Self::Set { name, mut roles, password_file, disable, enable } => {
+                roles.iter_mut().for_each(|roles| roles.retain(|role| !role.is_empty()));
+                let password = password_file.as_deref().map(password).transpose();
+                let password = password.map_err(|why| CommandError::Usage {
+                    // Without the file's name: it may be the password itself.
+                    what: format!("the password's file cannot be used: {why}"),
+                    advice: "--password-file with a file of one line, or with - to type it"
+                        .to_owned(),
+                })?;
+                let enabled = (enable || disable).then_some(enable);
+                let mut view =
+                    client.set_user(&name, &UserRequest { roles, password, enabled }).await?;
+                view.users.retain(|other, _| *other == name);
+                Access::Users(view)
+            }
+            Self::Delete { name } => client.delete_user(&name).await.map(|_| Access::Deleted)?,
+        }))
+    }
+}
+
+impl Token {
+    /// Carries it out.
+    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+        Ok(Output::Access(match self {
+            Self::Create { user, name, ttl, overlap } => Access::Token(
+                client.create_token(&user, &name, &TokenRequest { ttl, overlap }).await?,
+            ),
+            Self::Revoke { user, name } => {
+                client.revoke_token(&user, &name).await.map(|_| Access::Deleted)?
+            }
+        }))
+    }
+}
+
+/// Reads a password. It is never an argument, which other users of the machine could see.
+fn password(file: &Path) -> io::Result<String> {
+    let source: Box<dyn Read> = match file.to_str() {
+        Some("-") if io::stdin().is_terminal() => return rpassword::prompt_password("password: "),
+        Some("-") => Box::new(io::stdin()),
+        _ => Box::new(std::fs::File::open(file)?),
+    };
+    let text = io::read_to_string(text::decoded(source.take(PASSWORD_FILE_BYTES_MAX))?)?;
+    let line = text.trim_matches(['\r', '\n']);
+    if line.contains(['\r', '\n']) {
+        return Err(io::Error::other("it has several lines"));
+    }
+    Ok(line.to_owned())
+}

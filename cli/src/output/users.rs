@@ -1,0 +1,99 @@
+//! Users, roles and new tokens.
+
+use serde_json::{Value, json};
+
+use super::style::Style;
+use super::tables::fitted;
+use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
+
+/// What came of a command about who may do what.
+#[derive(Clone, Debug)]
+pub enum Access {
+    /// These users.
+    Users(UsersView),
+    /// These roles.
+    Roles(UsersView),
+    /// A token was made.
+    Token(NewToken),
+    /// A user, role or token is gone.
+    Deleted,
+}
+
+impl Access {
+    /// Returns what to say beside the result.
+    pub(super) fn talk(&self) -> Option<String> {
+        let said = match self {
+            Self::Users(view) | Self::Roles(view) if !view.login_required => {
+                "warning: the nodes have no --token-file, so who does not log in may do everything"
+            }
+            Self::Token(_) => "keep this token: it cannot be shown again",
+            Self::Users(_) | Self::Roles(_) | Self::Deleted => return None,
+        };
+        Some(said.to_owned())
+    }
+
+    /// Returns it for people.
+    pub(super) fn table(&self, style: Style) -> String {
+        match self {
+            Self::Users(view) => {
+                let rows =
+                    view.users.iter().map(|(name, it)| vec![name.clone(), roles(it), logins(it)]);
+                fitted(&["USER", "ROLES", "LOGS IN BY"], rows.collect(), &[], style)
+            }
+            Self::Roles(view) => {
+                let rows = view.roles.iter().map(|(name, it)| vec![name.clone(), it.to_string()]);
+                fitted(&["ROLE", "ALLOWS"], rows.collect(), &[], style)
+            }
+            Self::Token(_) | Self::Deleted => self.raw(),
+        }
+    }
+
+    /// Returns the names, or the token.
+    pub(super) fn raw(&self) -> String {
+        match self {
+            Self::Users(view) => view.users.keys().map(|name| format!("{name}\n")).collect(),
+            Self::Roles(view) => view.roles.keys().map(|name| format!("{name}\n")).collect(),
+            Self::Token(new) => new.token.clone(),
+            Self::Deleted => "deleted".to_owned(),
+        }
+    }
+
+    /// Returns it for programs.
+    pub(super) fn json(&self) -> Value {
+        match self {
+            Self::Users(view) => json!({ "users": view.users }),
+            Self::Roles(view) => json!({ "roles": view.roles }),
+            Self::Token(new) => json!(new),
+            Self::Deleted => json!({ "deleted": true }),
+        }
+    }
+}
+
+fn roles(user: &UserView) -> String {
+    let own = (user.own != GrantView::default()).then(|| format!("({})", user.own));
+    let all: Vec<_> = user.roles.iter().cloned().chain(own).collect();
+    if all.is_empty() { "-".to_owned() } else { all.join(", ") }
+}
+
+fn logins(user: &UserView) -> String {
+    let password = user.has_password.then(|| "password".to_owned());
+    let all: Vec<_> = password.into_iter().chain(user.tokens.iter().map(token)).collect();
+    match (user.enabled, all.is_empty()) {
+        (false, _) => "nothing: it is disabled".to_owned(),
+        (true, true) => "nothing yet: see `steadfast token create`".to_owned(),
+        (true, false) => all.join(", "),
+    }
+}
+
+fn token(token: &TokenView) -> String {
+    const UNITS_MS: [(u64, &str); 4] =
+        [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    match (&token.name, token.expires_in_ms) {
+        (name, None) => format!("token {name}"),
+        (name, Some(0)) => format!("token {name} (expired)"),
+        (name, Some(ms)) => {
+            let (unit_ms, unit) = UNITS_MS.into_iter().find(|it| it.0 <= ms).unwrap_or((1, "ms"));
+            format!("token {name} ({}{unit} left)", ms / unit_ms)
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! What a user's rights allow.
+//!
+//! Each command declares a [`Permission`]. It is allowed on a key if one grant of the user has both the command
+//! and a prefix of the key: two roles together allow what each does, and nothing more.
+
+use super::{OPERATION_PATHS, Operation, Run};
+use crate::command::Command;
+use crate::command::access::{Grant, Rights};
+use crate::command::call::Call;
+use crate::command::transaction::Step;
+
+/// What a command or a route asks of its caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// Nothing: strangers may.
+    Nothing,
+    /// To be logged in, with whatever rights.
+    Login,
+    /// To read its keys.
+    Read,
+    /// To write its keys.
+    Write,
+    /// To follow the changes of its keys.
+    Watch,
+    /// To use its channels.
+    Channel,
+    /// To be an administrator.
+    Admin,
+}
+
+/// A command, as roles know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permission {
+    /// Its name.
+    pub name: &'static str,
+    /// Its group: what `ACL CAT` calls a category.
+    pub group: &'static str,
+    /// What it asks of its caller.
+    pub need: Need,
+}
+
+/// Why a caller is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Denied {
+    /// The user is gone or disabled, or what it logged in with is.
+    #[error("this login has expired or was revoked")]
+    Login,
+    /// No grant has the command.
+    #[error("this user has no permissions to run the '{}' command", .0.to_ascii_lowercase())]
+    Command(&'static str),
+    /// No grant that has it has the key.
+    #[error("this user has no permissions to access one of the keys used as arguments")]
+    Key(&'static str),
+    /// No grant that has it has the channel.
+    #[error("this user has no permissions to access one of the channels used as arguments")]
+    Channel(&'static str),
+}
+
+/// Commands of `@dangerous` besides those of administrators: they take long, or destroy much.
+const DANGEROUS: [&str; 6] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", "SORT_RO"];
+/// What the channels of keyspace notifications begin with: the key follows, or is the message.
+const KEYSPACE: &[u8] = b"__keyspace@0__:";
+const KEYEVENT: &[u8] = b"__keyevent@0__:";
+
+impl Permission {
+    /// Reading a value, also over HTTP.
+    pub const GET: Self = Self::new("GET", "string", Need::Read);
+    /// Storing one.
+    pub const SET: Self = Self::new("SET", "string", Need::Write);
+    /// Counting.
+    pub const INCRBY: Self = Self::new("INCRBY", "string", Need::Write);
+    /// Deleting a key.
+    pub const DEL: Self = Self::new("DEL", "keyspace", Need::Write);
+    /// Listing keys.
+    pub const SCAN: Self = Self::new("SCAN", "keyspace", Need::Read);
+    /// Reading whatever a key holds, as exports and lists with values do.
+    pub const DUMP: Self = Self::new("DUMP", "keyspace", Need::Read);
+    /// Publishing.
+    pub const PUBLISH: Self = Self::new("PUBLISH", "pubsub", Need::Channel);
+    /// Subscribing.
+    pub const SUBSCRIBE: Self = Self::new("SUBSCRIBE", "pubsub", Need::Channel);
+
+    /// Declares one.
+    pub const fn new(name: &'static str, group: &'static str, need: Need) -> Self {
+        Self { name, group, need }
+    }
+
+    /// Returns that of the operation with this number. Its group is where it is declared.
+    ///
+    /// # Panics
+    ///
+    /// If there is no such operation.
+    pub fn of(number: u16) -> Self {
+        let operation = Operation::numbered(number).expect("calls are of listed operations");
+        let group = match OPERATION_PATHS[usize::from(number) - 1] {
+            ["string", "bits" | "bitfield"] => "bitmap",
+            ["key", "lease"] => "string",
+            ["key", _] => "keyspace",
+            ["zset", "geo"] => "geo",
+            ["zset", _] => "sortedset",
+            ["script", _] => "scripting",
+            [folder, _] => folder,
+        };
+        let need = match operation.run {
+            // Each command of a script is checked as it comes.
+            Run::Read(_) | Run::Script(_) => Need::Read,
+            Run::Write(_) | Run::Copy(_) | Run::Ahead(_) => Need::Write,
+        };
+        Self::new(operation.name, group, need)
+    }
+
+    /// Whether a rule means this command by `get`, `@string`, `@read` or the like.
+    pub fn is_named_by(&self, name: &str) -> bool {
+        match name.strip_prefix('@') {
+            None => name.eq_ignore_ascii_case(self.name),
+            Some("all") => true,
+            Some("read") => self.need == Need::Read && self.group != "scripting",
+            Some("write") => self.need == Need::Write,
+            Some("dangerous") => self.need == Need::Admin || DANGEROUS.contains(&self.name),
+            Some(group) => group == self.group,
+        }
+    }
+}
+
+impl Grant {
+    fn has_command(&self, permission: &Permission) -> bool {
+        let mut rules = self.commands.iter().rev().filter_map(|rule| rule.split_at_checked(1));
+        rules.find(|(_, name)| permission.is_named_by(name)).is_some_and(|(sign, _)| sign == "+")
+    }
+
+    fn prefixes(&self, need: Need) -> impl Iterator<Item = &[u8]> {
+        let lists: [&[String]; 2] = match need {
+            Need::Read => [&self.read, &self.write],
+            Need::Write => [&self.write, &[]],
+            Need::Watch => [&self.watch, &[]],
+            Need::Channel => [&self.channels, &[]],
+            Need::Nothing | Need::Login | Need::Admin => [&[], &[]],
+        };
+        lists.into_iter().flatten().map(String::as_bytes)
+    }
+}
+
+impl Rights {
+    /// Whether they allow everything. The checks below are for those that do not.
+    pub fn is_admin(&self) -> bool {
+        self.0.iter().any(|grant| grant.is_admin)
+    }
+
+    /// Returns the prefixes on which a command is allowed. Watching is no command, so no rule limits it.
+    fn prefixes(&self, permission: &Permission) -> impl Iterator<Item = &[u8]> {
+        let grants = self.0.iter();
+        let grants =
+            grants.filter(|it| permission.need == Need::Watch || it.has_command(permission));
+        grants.flat_map(|grant| grant.prefixes(permission.need))
+    }
+
+    /// Checks a command on these keys or channels.
+    pub fn check<'a>(
+        &self,
+        permission: &Permission,
+        names: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Result<(), Denied> {
+        let is_granted = match permission.need {
+            Need::Nothing | Need::Login => return Ok(()),
+            Need::Admin => false,
+            Need::Watch => self.prefixes(permission).next().is_some(),
+            Need::Read | Need::Write | Need::Channel => {
+                self.0.iter().any(|grant| grant.has_command(permission))
+            }
+        };
+        if !is_granted {
+            return Err(Denied::Command(permission.name));
+        }
+        let is_allowed = |name: &[u8]| {
+            if permission.need == Need::Channel && is_notification(name) {
+                // Only nodes publish these, and each is checked as it is delivered.
+                let watches = self.0.iter().any(|grant| !grant.watch.is_empty());
+                return watches && !permission.name.ends_with("PUBLISH");
+            }
+            self.prefixes(permission).any(|prefix| name.starts_with(prefix))
+        };
+        match names.into_iter().all(is_allowed) {
+            true => Ok(()),
+            false if permission.need == Need::Channel => Err(Denied::Channel(permission.name)),
+            false => Err(Denied::Key(permission.name)),
+        }
+    }
+
+    /// Checks a call. A pattern of `SORT` is checked as a key is, which holds since no prefix has a star.
+    pub fn check_call(&self, call: &Call) -> Result<(), Denied> {
+        self.check(&Permission::of(call.operation), call.keys())
+    }
+
+    /// Checks all that a command may do, whichever way a transaction goes.
+    pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
+        let (permission, key) = match command {
+            Command::Put { key, .. } => (Permission::SET, key),
+            Command::Delete { key, .. } => (Permission::DEL, key),
+            Command::Increment { increment, .. } => (Permission::INCRBY, &increment.key),
+            Command::Transact(transaction) => {
+                let checks = transaction.checks.iter().map(|check| (Permission::GET, &check.key));
+                let steps = transaction.then.iter().chain(&transaction.otherwise);
+                let mut all = checks.chain(steps.map(|step| match step {
+                    Step::Get { key } => (Permission::GET, key),
+                    Step::Put { key, .. } => (Permission::SET, key),
+                    Step::Delete { key } => (Permission::DEL, key),
+                    Step::Increment(increment) => (Permission::INCRBY, &increment.key),
+                }));
+                return all.try_for_each(|(it, key)| self.check(&it, [key.as_bytes()]));
+            }
+            Command::Run(batch) => {
+                return batch.calls.iter().try_for_each(|it| self.check_call(it));
+            }
+            Command::Own { .. } | Command::Meta(_) => return Err(Denied::Command("CLUSTER")),
+        };
+        self.check(&permission, [key.as_bytes()])
+    }
+
+    /// Returns the parts of `prefix` on which a command is allowed: ascending, and none within another.
+    pub fn within<'a>(
+        &'a self,
+        permission: &'a Permission,
+        prefix: &'a [u8],
+    ) -> Result<Vec<&'a [u8]>, Denied> {
+        self.check(permission, [])?;
+        let narrower = |granted: &'a [u8]| match prefix.starts_with(granted) {
+            true => Some(prefix),
+            false => granted.starts_with(prefix).then_some(granted),
+        };
+        let mut parts: Vec<_> = self.prefixes(permission).filter_map(narrower).collect();
+        parts.sort_unstable();
+        parts.dedup_by(|next, kept| next.starts_with(kept));
+        if parts.is_empty() { Err(Denied::Key(permission.name)) } else { Ok(parts) }
+    }
+
+    /// Whether any grant has a prefix of this key or channel for that need, whatever its commands.
+    pub fn covers(&self, need: Need, name: &[u8]) -> bool {
+        self.0.iter().flat_map(|it| it.prefixes(need)).any(|prefix| name.starts_with(prefix))
+    }
+
+    /// Whether a subscriber may get a message. A keyspace notification names a key, which it must be allowed to watch.
+    pub fn may_receive(&self, channel: &[u8], payload: &[u8]) -> bool {
+        match channel.strip_prefix(KEYSPACE) {
+            Some(key) => self.covers(Need::Watch, key),
+            None if channel.starts_with(KEYEVENT) => self.covers(Need::Watch, payload),
+            None => self.covers(Need::Channel, channel),
+        }
+    }
+}
+
+/// Whether a channel, or a pattern such as `__key*__:*`, is for keyspace notifications.
+fn is_notification(channel: &[u8]) -> bool {
+    channel.starts_with(b"__key")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    fn texts(words: &str) -> Vec<String> {
+        words.split_whitespace().map(str::to_owned).collect()
+    }
+
+    fn grant(read: &str, write: &str, commands: &str) -> Arc<Grant> {
+        let [read, write, commands] = [read, write, commands].map(texts);
+        Arc::new(Grant { read, write, commands, ..Grant::default() })
+    }
+
+    fn allows(rights: &Rights, command: &str) -> bool {
+        let mut words = texts(command).into_iter();
+        let (operation, _) = Operation::named(words.next().unwrap().as_bytes()).unwrap();
+        rights.check_call(&Call { operation, words: words.map(Into::into).collect() }).is_ok()
+    }
+
+    #[test]
+    fn roles_do_not_lend_each_other_commands() {
+        let rights = Rights(vec![grant("", "a:", "+@hash -hdel"), grant("b:", "c:", "+@all")]);
+        for command in ["HSET a:1 f v", "HGET a:1 f", "GET b:1", "DEL c:1", "SORT_RO c:l GET b:*"] {
+            assert!(allows(&rights, command), "{command}");
+        }
+        for command in [
+            "HDEL a:1 f",
+            "DEL a:1",
+            "SET b:1 v",
+            "GET b",
+            "MGET b:1 d:1",
+            "COPY d:1 c:1",
+            "SORT c:l STORE d:1",
+            "SORT_RO c:l BY *",
+            "SORT_RO c:l GET b*",
+            "XREADGROUP GROUP STREAMS c:1 STREAMS d:1 0",
+        ] {
+            assert!(!allows(&rights, command), "{command}");
+        }
+    }
+
+    #[test]
+    fn http_requests_count_as_the_commands_they_are() {
+        use Permission as P;
+        for permission in [P::GET, P::SET, P::INCRBY, P::DEL, P::DUMP] {
+            let (number, _) = Operation::named(permission.name.as_bytes()).unwrap();
+            assert_eq!(Permission::of(number), permission);
+        }
+    }
+
+    #[test]
+    fn a_list_is_narrowed_to_granted_prefixes() {
+        let rights = Rights(vec![grant("b/2 a/ a/x", "b/1", "+@all"), grant("c", "", "+get")]);
+        let within = |prefix: &str| {
+            let parts = rights.within(&Permission::SCAN, prefix.as_bytes());
+            parts.map(|parts| String::from_utf8(parts.join(&b' ')).unwrap())
+        };
+        assert_eq!(within("").unwrap(), "a/ b/1 b/2");
+        assert_eq!(within("b").unwrap(), "b/1 b/2");
+        assert_eq!(within("a/xy").unwrap(), "a/xy");
+        assert_eq!(within("c"), Err(Denied::Key("SCAN")));
+    }
+}

@@ -1,0 +1,209 @@
+//! Changes of users and roles: read the newest, edit a copy, and swap it in unless another change came first.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use steadfast_raft::command::access::{Grant, User, UserToken, Users};
+use steadfast_raft::limits;
+use steadfast_raft::node::Node;
+use steadfast_raft::node::api::RequestError;
+use tokio::time::Instant;
+
+use super::{DEFAULT_USER, Gate, secret};
+
+/// A change. It has passwords, so it cannot be printed.
+pub(crate) enum Edit<'a> {
+    /// Creates or replaces a role.
+    SetRole(&'a str, Grant),
+    DeleteRole(&'a str),
+    /// Changes a user. One that is new begins with nothing, and enabled or not.
+    SetUser {
+        name: &'a str,
+        starts_enabled: bool,
+        edits: Vec<UserEdit>,
+    },
+    DeleteUser(&'a str),
+    /// Adds a token. With an overlap it may replace one of its name, which then lasts so long at most.
+    AddToken {
+        user: &'a str,
+        token: UserToken,
+        overlap_ms: Option<u64>,
+    },
+    RevokeToken {
+        user: &'a str,
+        token: &'a str,
+    },
+}
+
+/// A change of one user.
+pub(crate) enum UserEdit {
+    Enable(bool),
+    Roles(BTreeSet<String>),
+    AddPassword(Bytes),
+    RemovePassword(Bytes),
+    ClearPasswords,
+    /// Takes everything away: secrets, roles and rights.
+    Reset,
+    /// Changes what it is granted besides its roles.
+    Own(Box<dyn Fn(&mut Grant) + Send + Sync>),
+}
+
+/// Why nothing was changed, or nobody knows.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EditError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("there is no {0} {1:?}")]
+    NotFound(&'static str, String),
+    #[error("{0}")]
+    InUse(String),
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
+impl Gate {
+    /// Makes a change for the whole cluster, and returns what came of it.
+    pub(crate) async fn edit(
+        &self,
+        node: &Node,
+        edit: &Edit<'_>,
+        deadline: Instant,
+    ) -> Result<Users, EditError> {
+        loop {
+            let before = node.newest_users(deadline).await?;
+            let mut users = Users::clone(&before);
+            self.apply(edit, &mut users, node.wall_ms()).await?;
+            check(&users)?;
+            if users == *before || node.replace_users(users.clone(), deadline).await? {
+                return Ok(users);
+            }
+        }
+    }
+
+    async fn apply(
+        &self,
+        edit: &Edit<'_>,
+        users: &mut Users,
+        now_ms: u64,
+    ) -> Result<(), EditError> {
+        let missing = |kind, name: &str| EditError::NotFound(kind, name.to_owned());
+        match *edit {
+            Edit::SetRole(name, ref grant) => {
+                users.roles.insert(checked_name(name)?, Arc::new(grant.clone()));
+            }
+            Edit::DeleteRole(name) => {
+                if let Some((user, _)) = users.users.iter().find(|(_, it)| it.roles.contains(name))
+                {
+                    let why =
+                        format!("the user {user} has the role {name}: give it other roles first");
+                    return Err(EditError::InUse(why));
+                }
+                users.roles.remove(name).ok_or_else(|| missing("role", name))?;
+            }
+            Edit::SetUser { name: DEFAULT_USER, .. } | Edit::DeleteUser(DEFAULT_USER) => {
+                let why =
+                    "the user `default` cannot be changed: its password is the nodes' --token-file";
+                return Err(EditError::Invalid(why.to_owned()));
+            }
+            Edit::SetUser { name, starts_enabled, ref edits } => {
+                let new =
+                    User { is_enabled: starts_enabled, salt: secret::random(), ..User::default() };
+                let user = users.users.entry(checked_name(name)?).or_insert(new);
+                for edit in edits {
+                    self.apply_to_user(edit, user).await?;
+                }
+            }
+            Edit::DeleteUser(name) => {
+                users.users.remove(name).ok_or_else(|| missing("user", name))?;
+            }
+            Edit::AddToken { user, ref token, overlap_ms } => {
+                let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
+                let name = checked_name(&token.name)?;
+                user.tokens.retain(|old| old.is_valid(now_ms));
+                for old in user.tokens.iter_mut().filter(|old| old.name == name) {
+                    let taken =
+                        || format!("there is a token {name}: to replace it, give an overlap");
+                    let end_ms = now_ms + overlap_ms.ok_or_else(|| EditError::InUse(taken()))?;
+                    old.expires_at_ms = Some(old.expires_at_ms.map_or(end_ms, |ms| ms.min(end_ms)));
+                }
+                user.tokens.push(token.clone());
+            }
+            Edit::RevokeToken { user, token } => {
+                let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
+                if user.tokens.extract_if(.., |old| old.name == token).count() == 0 {
+                    return Err(missing("token", token));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply_to_user(&self, edit: &UserEdit, user: &mut User) -> Result<(), EditError> {
+        match edit {
+            UserEdit::Enable(is_enabled) => user.is_enabled = *is_enabled,
+            UserEdit::Roles(roles) => user.roles.clone_from(roles),
+            UserEdit::AddPassword(password) => {
+                let max = limits::TOKEN_BYTES_MAX;
+                if !(1..=max).contains(&password.len()) {
+                    return Err(EditError::Invalid(format!("a password has 1 to {max} bytes")));
+                }
+                user.passwords.insert(self.passwords.hash(user.salt, password).await);
+            }
+            UserEdit::RemovePassword(password) => {
+                if !user.passwords.remove(&self.passwords.hash(user.salt, password).await) {
+                    return Err(EditError::Invalid("the user has no such password".to_owned()));
+                }
+            }
+            UserEdit::ClearPasswords => user.passwords.clear(),
+            UserEdit::Reset => *user = User { salt: user.salt, ..User::default() },
+            UserEdit::Own(change) => change(Arc::make_mut(&mut user.own)),
+        }
+        Ok(())
+    }
+}
+
+/// Refuses what passes a bound, or names a role that is not there.
+fn check(users: &Users) -> Result<(), EditError> {
+    let within = |count: usize, max: usize, what: &str| match count <= max {
+        true => Ok(()),
+        false => Err(EditError::Invalid(format!("{count} {what} are too many: {max} at most"))),
+    };
+    for user in users.users.values() {
+        within(user.roles.len(), limits::USER_ITEMS_MAX, "roles of a user")?;
+        within(user.passwords.len(), limits::USER_ITEMS_MAX, "passwords of a user")?;
+        within(user.tokens.len(), limits::USER_ITEMS_MAX, "tokens of a user")?;
+        if let Some(role) = user.roles.iter().find(|role| !users.roles.contains_key(*role)) {
+            return Err(EditError::NotFound("role", role.clone()));
+        }
+    }
+    for grant in users.roles.values().chain(users.users.values().map(|user| &user.own)) {
+        within(grant.bytes(), limits::GRANT_BYTES_MAX, "bytes of prefixes and rules")?;
+    }
+    within(users.bytes(), limits::USERS_BYTES_MAX, "bytes of users and roles")
+}
+
+/// Returns a name that is safe in paths, headers and terminals.
+fn checked_name(name: &str) -> Result<String, EditError> {
+    let max = limits::NAME_BYTES_MAX;
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
+    if is_plain && name.len() <= max && name.starts_with(char::is_alphanumeric) {
+        return Ok(name.to_owned());
+    }
+    Err(EditError::Invalid(format!(
+        "a name has 1 to {max} of A-Z a-z 0-9 . _ - @, and begins with a letter or digit"
+    )))
+}
+
+/// Reads a prefix, with or without a star behind it. All keys are `*`, never an empty text, which is most often a
+/// variable that was not set.
+pub(crate) fn prefix(text: &str) -> Result<String, EditError> {
+    let prefix = text.strip_suffix('*').unwrap_or(text);
+    let why = match () {
+        () if text.is_empty() => "a prefix is empty; all keys are `*`",
+        () if prefix.contains('*') => "rights go by prefixes: a star stands only at the end",
+        () if limits::TEXT_BYTES_MAX < prefix.len() => "a prefix is longer than any key",
+        () => return Ok(prefix.to_owned()),
+    };
+    Err(EditError::Invalid(why.to_owned()))
+}

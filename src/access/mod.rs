@@ -1,0 +1,188 @@
+//! Logins, for HTTP and the Redis protocol alike.
+//!
+//! ```text
+//!   token, or name and password --> Gate --> Login: a node that does only what this user may
+//!
+//!   secret     passwords and tokens, and their hashes
+//!   throttle   failed logins slow down by source
+//!   edit       changes of users and roles
+//!   audit      who changed what, and who was refused
+//! ```
+//!
+//! What rights allow is in [`steadfast_raft::data::access`].
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use steadfast_raft::command::access::{SecretHash, User, Users};
+use steadfast_raft::node::Node;
+use steadfast_raft::node::access::Caller;
+use steadfast_raft::node::api::Refusal;
+use tokio::time::timeout;
+
+pub(crate) mod audit;
+pub(crate) mod edit;
+pub(crate) mod secret;
+#[cfg(test)]
+pub(crate) mod tests;
+mod throttle;
+
+use audit::{Actor, Audit};
+use secret::Passwords;
+use throttle::Throttle;
+
+/// The user whose password is the cluster's token. Where nodes have none, everybody is this user.
+pub(crate) const DEFAULT_USER: &str = "default";
+
+/// How long a password may wait for its turn to be checked.
+const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long the refusal of a token is held back at most: less than any command waits for an answer.
+const TOKEN_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Logs clients in. One for all ports of a node.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    pub(crate) audit: Arc<Audit>,
+    passwords: Passwords,
+    /// Guesses from one source at one user.
+    guesses: Throttle,
+    /// Hashes that one source has had computed in vain.
+    hashes: Throttle,
+}
+
+/// A client that has logged in.
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    /// The node, acting for it.
+    pub(crate) node: Node,
+    pub(crate) actor: Actor,
+}
+
+/// Why a client is not logged in.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LoginError {
+    #[error("the token or password is wrong, has expired, or its user is disabled")]
+    Wrong,
+    #[error(
+        "too many logins from this address have failed or are waiting; this one was not checked"
+    )]
+    Throttled,
+    #[error("this node knows no users yet: {0}")]
+    NotReady(Refusal),
+}
+
+impl Login {
+    /// Returns that of [`DEFAULT_USER`].
+    pub(crate) fn of_default(node: &Node, source: IpAddr) -> Self {
+        let actor = Actor { user: Some(DEFAULT_USER.to_owned()), ..Actor::unknown(source) };
+        Self { node: node.clone(), actor }
+    }
+
+    /// Whether its user is still there and enabled, and its secret still valid.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.node.rights().is_ok()
+    }
+}
+
+/// Whether a node knows no secret at all, so that whatever clients show means nothing to it.
+pub(crate) fn has_no_secrets(node: &Node) -> bool {
+    !node.token().is_set() && !node.users().is_ok_and(|users| !users.users.is_empty())
+}
+
+impl Gate {
+    pub(crate) fn new(audit: Audit) -> Self {
+        let (guesses, hashes) = (Throttle::new(), Throttle::new());
+        Self { audit: Arc::new(audit), passwords: Passwords::new(), guesses, hashes }
+    }
+
+    /// Checks a token, or a name with its password or one of its tokens.
+    pub(crate) async fn log_in(
+        &self,
+        node: &Node,
+        source: IpAddr,
+        name: Option<&[u8]>,
+        secret: &[u8],
+    ) -> Result<Login, LoginError> {
+        // Clients that are given only a password send it as that of `default`, or of nobody.
+        let name = name.filter(|name| !name.is_empty() && *name != DEFAULT_USER.as_bytes());
+        if name.is_none() && node.token().is_set() && node.token().is(secret) {
+            return Ok(Login::of_default(node, source));
+        }
+        let users = match node.users() {
+            Ok(users) => users,
+            Err(why) if node.cluster().is_some() => return Err(LoginError::NotReady(why)),
+            Err(_no_cluster) => Arc::default(),
+        };
+        // Tokens cannot be guessed, so a right one never waits for what others at its address got wrong.
+        let hash = secret::hash_token(secret);
+        if let Some((user, token)) = token_owner(&users, &hash, node.wall_ms())
+            && name.is_none_or(|name| name == user.as_bytes())
+        {
+            let actor = Actor { user: Some(user.clone()), token: Some(token.clone()), source };
+            return Ok(self.admit(node, actor, hash));
+        }
+        let known = name.and_then(|name| users.users.get_key_value(str::from_utf8(name).ok()?));
+        // A name that nobody has stays out of the log: it may be a password in the wrong place.
+        let actor = Actor { user: known.map(|(name, _)| name.clone()), ..Actor::unknown(source) };
+        let checked = if name.is_some() {
+            let checking = self.check_password(&actor, known.map(|(_, user)| user), secret);
+            timeout(PASSWORD_WAIT_MAX, checking).await.unwrap_or(Err(LoginError::Throttled))
+        } else {
+            drop(timeout(TOKEN_WAIT_MAX, self.guesses.turn(source, None)).await);
+            Err(LoginError::Wrong)
+        };
+        let hash = checked.inspect_err(|_| self.audit.refused(&actor, "auth", "AUTH"))?;
+        Ok(self.admit(node, actor, hash))
+    }
+
+    /// Returns the hash of a password, if it is one of the user's.
+    async fn check_password(
+        &self,
+        actor: &Actor,
+        user: Option<&User>,
+        password: &[u8],
+    ) -> Result<SecretHash, LoginError> {
+        let is_right =
+            |hash: &_| user.is_some_and(|it| it.is_enabled && it.passwords.contains(hash));
+        // A user that is not there takes as long as one that is.
+        let salt = user.map(|user| user.salt).unwrap_or_default();
+        // A remembered password waits its turn, too: a quick answer would tell that a guess is right.
+        let guess = self.guesses.turn(actor.source, actor.user.as_deref()).await;
+        if let Some(hash) = self.passwords.recall(salt, password).filter(is_right) {
+            guess.succeeded();
+            return Ok(hash);
+        }
+        let hashing = self.hashes.turn(actor.source, None).await;
+        let hash = self.passwords.hash(salt, password).await;
+        if !is_right(&hash) {
+            return Err(LoginError::Wrong);
+        }
+        self.passwords.remember(salt, password, hash);
+        hashing.succeeded();
+        guess.succeeded();
+        Ok(hash)
+    }
+
+    fn admit(&self, node: &Node, actor: Actor, secret: SecretHash) -> Login {
+        let (audit, audited) = (Arc::clone(&self.audit), actor.clone());
+        let caller = Caller {
+            user: actor.user.clone().expect("only users have secrets"),
+            secret,
+            on_denied: Box::new(move |denied| audit.denied(&audited, denied)),
+        };
+        Login { node: node.acting_for(caller), actor }
+    }
+}
+
+/// Returns the user that a token logs in, and the token's name.
+fn token_owner<'a>(
+    users: &'a Users,
+    hash: &SecretHash,
+    now_ms: u64,
+) -> Option<(&'a String, &'a String)> {
+    users.users.iter().filter(|(_, user)| user.is_enabled).find_map(|(name, user)| {
+        let token = user.tokens.iter().find(|it| it.hash == *hash && it.is_valid(now_ms))?;
+        Some((name, &token.name))
+    })
+}

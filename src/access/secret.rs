@@ -1,0 +1,83 @@
+//! Passwords and tokens. Only their hashes are stored.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use sha2::{Digest, Sha256};
+use steadfast_raft::command::access::SecretHash;
+use tokio::sync::Semaphore;
+
+/// What Argon2id takes for a password. Stored hashes depend on both: other values are another format.
+const MEMORY_KIB: u32 = 19 << 10;
+const PASSES: u32 = 2;
+/// Passwords that are hashed at once: strangers get no more of a node's memory and cores.
+const HASHES_AT_ONCE: usize = 1;
+/// Most right passwords whose hashes are remembered.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// Hashes passwords, and remembers the hashes of right ones, for clients that connect for each request.
+#[derive(Debug)]
+pub(super) struct Passwords {
+    hashing: Arc<Semaphore>,
+    remembered: Mutex<BTreeMap<SecretHash, SecretHash>>,
+}
+
+impl Passwords {
+    pub(super) fn new() -> Self {
+        Self { hashing: Arc::new(Semaphore::new(HASHES_AT_ONCE)), remembered: Mutex::default() }
+    }
+
+    /// Hashes a password, off the thread that serves.
+    pub(super) async fn hash(&self, salt: [u8; 16], password: &[u8]) -> SecretHash {
+        let permit = Arc::clone(&self.hashing).acquire_owned().await.expect("it is never closed");
+        let password = password.to_vec();
+        let hashing = tokio::task::spawn_blocking(move || {
+            // Held to the end, also where the client has gone.
+            let _permit = permit;
+            let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("they are in bounds");
+            let mut hash = [0; 32];
+            Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+                .hash_password_into(&password, &salt, &mut hash)
+                .expect("all lengths are in bounds");
+            SecretHash(hash)
+        });
+        hashing.await.expect("hashing does not panic")
+    }
+
+    /// Returns the hash of a password that was right before.
+    pub(super) fn recall(&self, salt: [u8; 16], password: &[u8]) -> Option<SecretHash> {
+        self.remembered().get(&hash_token(&[&salt, password].concat())).copied()
+    }
+
+    pub(super) fn remember(&self, salt: [u8; 16], password: &[u8], hash: SecretHash) {
+        let mut remembered = self.remembered();
+        if remembered.len() == REMEMBERED_MAX {
+            remembered.clear();
+        }
+        remembered.insert(hash_token(&[&salt, password].concat()), hash);
+    }
+
+    fn remembered(&self) -> MutexGuard<'_, BTreeMap<SecretHash, SecretHash>> {
+        self.remembered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns a new token: 256 random bits, behind a mark by which scanners find one that has leaked.
+pub(crate) fn new_token() -> String {
+    format!("sft_{}", URL_SAFE_NO_PAD.encode(random::<32>()))
+}
+
+/// Hashes a token. It is random, so a quick hash will do.
+pub(crate) fn hash_token(token: &[u8]) -> SecretHash {
+    SecretHash(Sha256::digest(token).into())
+}
+
+/// Returns bytes that nobody can predict.
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).expect("the system gave randomness when the node started");
+    bytes
+}

@@ -1,0 +1,214 @@
+//! Routes: who answers a request, and what the interface's description says of it.
+//!
+//! ```text
+//!   method, path  -->  Route  -->  handler    request -> answer or problem
+//!                        |         label      what it is counted under
+//!                        |         need       who may ask
+//!                        +------>  the rest   /openapi.json, docs/openapi.json
+//! ```
+
+use axum::extract::Request;
+use axum::http::header::ALLOW;
+use axum::http::{HeaderValue, Method, Uri};
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use schemars::{Schema, SchemaGenerator};
+use steadfast_cli::api::problem::Problem;
+use steadfast_raft::data::access::Need;
+
+use super::App;
+use super::connection::Asker;
+use super::problem::{refused, response};
+use super::query::{self, Query};
+
+mod table;
+
+use table::GET;
+pub(super) use table::ROUTES;
+
+/// What comes of a request.
+pub(super) type Handled = Result<Response, Box<Problem>>;
+
+/// Who answers a request.
+#[derive(Clone, Copy)]
+enum Handler {
+    /// Shows what the node knows by itself. It takes no parameters.
+    View(fn(&App) -> Handled),
+    /// Does all else.
+    Call(for<'a> fn(&'a App, &'a Asker, Request) -> BoxFuture<'a, Handled>),
+}
+
+/// Makes the schema of a wire type.
+type OfType = fn(&mut SchemaGenerator) -> Schema;
+
+/// What a request carries.
+pub(super) enum Body {
+    None,
+    Bytes,
+    Lines,
+    Json(OfType),
+}
+
+/// What an answer carries.
+pub(super) enum Answer {
+    Empty,
+    Bytes,
+    Lines,
+    Text,
+    Metrics,
+    Json(OfType),
+}
+
+/// One method of one path.
+pub(super) struct Route {
+    pub(super) method: &'static str,
+    /// `{key}` is all that is left of a path, `{id}` one part of it.
+    pub(super) path: &'static str,
+    handler: Handler,
+    /// What its requests are counted under, see [`Route::label`].
+    label: &'static str,
+    /// What it asks of its caller. A route that reads or writes as its body says has the higher need here.
+    pub(super) need: Need,
+    pub(super) name: &'static str,
+    pub(super) summary: &'static str,
+    pub(super) parameters: &'static [&'static str],
+    pub(super) body: Body,
+    /// Status, what it says, and what comes with it.
+    pub(super) answers: &'static [(u16, &'static str, Answer)],
+    /// Statuses of problems that a client should expect beside those that any request can meet.
+    pub(super) problems: &'static [u16],
+}
+
+/// Finds the route of a request.
+pub(super) fn find(method: &Method, uri: &Uri) -> Option<&'static Route> {
+    let route = at(uri.path()).find(|route| route.takes(method))?;
+    // A key that no path carries is read where keys are listed.
+    Some(if route.name == "list" && query::has(uri, "key64") { &GET } else { route })
+}
+
+/// Returns what a request is counted under: few words, whatever clients send. One that waits takes as long
+/// as its client wants, which says nothing of how long reads take.
+pub(super) fn label(route: Option<&Route>, uri: &Uri) -> &'static str {
+    match route.or_else(|| at(uri.path()).next()).map_or("none", |route| route.label) {
+        "kv" if query::has(uri, "wait") || query::has(uri, "on_miss") => "wait",
+        label => label,
+    }
+}
+
+/// Says that no route takes a request, and what can be asked instead.
+pub(super) fn refusal(method: &Method, uri: &Uri) -> Response {
+    let path = uri.path();
+    let does: Vec<_> = at(path)
+        .map(|route| {
+            let (first, rest) = route.summary.split_at(1);
+            let what = rest.strip_suffix('.').unwrap_or(rest);
+            format!("{} {}{what}", route.method, first.to_lowercase())
+        })
+        .collect();
+    if does.is_empty() {
+        let detail = format!("there is nothing at {path}");
+        let hint = "keys are at /v1/kv/KEY; see also /v1/cluster, /v1/operations, /v1/routing, \
+             /v1/limits, /v1/version, /openapi.json, /livez, /readyz, /metrics";
+        return response(&refused(404, "no-such-route", "There is nothing here", detail, hint));
+    }
+    let detail = format!("{method} cannot be done to {path}");
+    let hint = does.join("; ");
+    let mut response = response(&refused(405, "method-not-allowed", "Wrong method", detail, &hint));
+    response.headers_mut().insert(ALLOW, allowed(path));
+    response
+}
+
+/// Returns the methods that a path knows.
+pub(super) fn allowed(path: &str) -> HeaderValue {
+    const METHODS: [Method; 6] =
+        [Method::GET, Method::HEAD, Method::PUT, Method::DELETE, Method::POST, Method::OPTIONS];
+    let known = METHODS.iter().filter(|method| at(path).any(|route| route.takes(method)));
+    let known: Vec<_> = known.map(Method::as_str).collect();
+    HeaderValue::try_from(known.join(", ")).expect("letters and commas")
+}
+
+/// Returns the routes of a path, one for each method.
+fn at(path: &str) -> impl Iterator<Item = &'static Route> {
+    ROUTES.iter().filter(move |route| fits(route.path, path))
+}
+
+/// Whether a path has the form of a route's.
+fn fits(form: &str, path: &str) -> bool {
+    let Some((before, form)) = form.split_once('{') else { return form == path };
+    let Some(path) = path.strip_prefix(before) else { return false };
+    let (name, form) = form.split_once('}').expect("braces come in pairs");
+    let part = if name == "key" { path } else { path.split('/').next().unwrap_or_default() };
+    (name == "key" || !part.is_empty()) && fits(form, &path[part.len()..])
+}
+
+impl Route {
+    /// Whether it is answered without a login: whoever starts and stops processes looks there, and learns nothing else.
+    pub(super) fn is_open(&self) -> bool {
+        self.need == Need::Nothing
+    }
+
+    /// Whether requests of this method are answered here. What can be read can be asked for without its body;
+    /// and balancers send OPTIONS to see whether a node lives.
+    fn takes(&self, method: &Method) -> bool {
+        self.method == method.as_str()
+            || self.method == "GET"
+                && (*method == Method::HEAD || self.is_open() && *method == Method::OPTIONS)
+    }
+
+    /// Answers a request.
+    pub(super) async fn answer(&self, app: &App, asker: &Asker, request: Request) -> Handled {
+        match self.handler {
+            Handler::View(show) => {
+                // Balancers add to probes what they like.
+                if !self.is_open() {
+                    Query::parse(request.uri(), &[])?;
+                }
+                show(app)
+            }
+            Handler::Call(call) => call(app, asker, request).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(method: &Method, target: &str) -> (Option<&'static str>, &'static str) {
+        let uri = target.parse().expect("a target");
+        let route = find(method, &uri);
+        (route.map(|route| route.name), label(route, &uri))
+    }
+
+    #[test]
+    fn requests_find_their_route_and_label() {
+        let get = |target| found(&Method::GET, target);
+        assert_eq!(get("/v1/kv/a/b"), (Some("get"), "kv"));
+        assert_eq!(get("/v1/kv/"), (Some("get"), "kv"), "an empty key is refused there");
+        assert_eq!(get("/v1/kv?timeout=1s&key64=YQ"), (Some("get"), "kv"));
+        assert_eq!(get("/v1/kv/a?timeout=1s&wait=30s"), (Some("get"), "wait"));
+        assert_eq!(get("/v1/kv?prefix=a"), (Some("list"), "list"));
+        assert_eq!(found(&Method::HEAD, "/v1/kv?limit=3"), (Some("list"), "list"));
+        assert_eq!(found(&Method::PUT, "/v1/kv?key64=YQ"), (Some("put64"), "kv"));
+        assert_eq!(get("/v1/shards/3/hash"), (Some("hash"), "cluster"));
+        assert_eq!(get("/v1/shards//hash"), (None, "none"));
+        assert_eq!(get("/v1/shards/3/hash/x"), (None, "none"));
+        assert_eq!(found(&Method::OPTIONS, "/readyz?x=1"), (Some("readyz"), "node"));
+        assert_eq!(found(&Method::OPTIONS, "/metrics"), (None, "node"));
+        assert_eq!(get("/v1/incr/a"), (None, "incr"));
+        assert_eq!(get("/wp-admin"), (None, "none"));
+    }
+
+    #[test]
+    fn a_wrong_method_is_told_the_right_ones() {
+        let refused = |path| {
+            let response = refusal(&Method::PATCH, &Uri::from_static(path));
+            (response.status().as_u16(), response.headers().get(ALLOW).cloned())
+        };
+        let allow = |methods| Some(HeaderValue::from_static(methods));
+        assert_eq!(refused("/v1/kv/k"), (405, allow("GET, HEAD, PUT, DELETE")));
+        assert_eq!(refused("/v1/cluster/nodes"), (405, allow("GET, HEAD, POST")));
+        assert_eq!(refused("/livez"), (405, allow("GET, HEAD, OPTIONS")));
+        assert_eq!(refused("/nothing"), (404, None));
+    }
+}

@@ -1,0 +1,407 @@
+//! `ACL`: the cluster's users, in the words of Redis.
+//!
+//! A rule that cannot be honoured exactly is refused, so no user ever gets more than its rules say.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use steadfast_raft::command::access::{Grant, User, Users};
+use steadfast_raft::command::call::Output;
+use steadfast_raft::data::Failure;
+use steadfast_raft::data::access::Need;
+use steadfast_raft::data::args::{NOT_AN_INTEGER, integer};
+use steadfast_raft::limits;
+use tokio::time::Instant;
+
+use super::permissions;
+use super::port::Port;
+use super::reply::{count, map, text};
+use crate::access::audit::Refused;
+use crate::access::edit::{self, Edit, EditError, UserEdit};
+use crate::access::{DEFAULT_USER, Login, secret};
+
+/// Answers `ACL`.
+pub(super) async fn answer(
+    port: &Port,
+    login: &Login,
+    what: &[u8],
+    words: &[Bytes],
+) -> Result<Output, Failure> {
+    let list = |texts: Vec<String>| Output::List(texts.iter().map(|it| text(it)).collect());
+    Ok(match (what.to_ascii_uppercase().as_slice(), words) {
+        (b"WHOAMI", []) => login.actor.user.as_deref().map_or(Output::Nil, text),
+        (b"CAT", []) => list(groups().into_iter().map(str::to_owned).collect()),
+        (b"CAT", [group]) => {
+            let group = format!("@{}", group.to_ascii_lowercase().escape_ascii());
+            let named = permissions::all().filter(|it| it.is_named_by(&group));
+            let names: Vec<_> = named.map(|it| it.name.to_ascii_lowercase()).collect();
+            if names.is_empty() {
+                return Err("ERR Unknown category".into());
+            }
+            list(names)
+        }
+        (b"GENPASS", [] | [_]) => {
+            let bits = number(words, 256).ok().filter(|bits| (1..=4_096).contains(bits));
+            let bits = bits.ok_or("ERR ACL GENPASS takes a number of bits from 1 to 4096")?;
+            let digits = secret::random::<512>().map(|byte| format!("{byte:02x}")).concat();
+            text(&digits[..bits.div_ceil(4)])
+        }
+        (b"USERS", []) => list(known(port)?.users.into_keys().collect()),
+        (b"LIST", []) => {
+            let users = known(port)?;
+            list(users.users.keys().map(|name| describe(&users, name)).collect())
+        }
+        (b"GETUSER", [name]) => {
+            let users = known(port)?;
+            users
+                .users
+                .get(&*String::from_utf8_lossy(name))
+                .map_or(Output::Nil, |it| shown(&users, it))
+        }
+        (b"DRYRUN", [name, command @ ..]) if !command.is_empty() => {
+            let users = known(port)?;
+            let user =
+                users.users.get(&*String::from_utf8_lossy(name)).ok_or("ERR User not found")?;
+            permissions::all()
+                .find(|it| command[0].eq_ignore_ascii_case(it.name.as_bytes()))
+                .ok_or("ERR Command not found")?;
+            let rights = users.rights(user);
+            match permissions::check(&rights, command) {
+                Err(denied) if !rights.is_admin() => text(&denied.to_string()),
+                Ok(()) | Err(_) => Output::Done,
+            }
+        }
+        (b"SETUSER", [name, rules @ ..]) => {
+            set_user(port, name, rules).await.unwrap_or_else(|it| failure(port, &it))
+        }
+        (b"DELUSER", [_, ..]) => {
+            delete_users(port, words).await.unwrap_or_else(|it| failure(port, &it))
+        }
+        (b"LOG", [word]) if word.eq_ignore_ascii_case(b"RESET") => {
+            port.gate.audit.forget_recent();
+            Output::Done
+        }
+        (b"LOG", [] | [_]) => {
+            let (recent, now_ms) = (port.gate.audit.recent(), port.node.wall_ms());
+            Output::List(
+                recent.iter().take(number(words, 10)?).map(|it| logged(it, now_ms)).collect(),
+            )
+        }
+        // Each change is on disk before it is answered.
+        (b"SAVE", []) => Output::Done,
+        _ => return Err("ERR unknown subcommand or wrong number of arguments for 'ACL'".into()),
+    })
+}
+
+/// Returns the first word as a number, if there is one.
+fn number(words: &[Bytes], default: usize) -> Result<usize, Failure> {
+    let Some(word) = words.first() else { return Ok(default) };
+    Ok(integer(word).and_then(|it| usize::try_from(it).ok()).ok_or(NOT_AN_INTEGER)?)
+}
+
+fn groups() -> BTreeSet<&'static str> {
+    permissions::all().map(|it| it.group).chain(["read", "write", "dangerous"]).collect()
+}
+
+/// Returns the users that this node knows, `default` among them.
+fn known(port: &Port) -> Result<Users, Failure> {
+    let users = port.node.users().map_err(|why| Failure(format!("LOADING {why}").into()))?;
+    let mut users = Users::clone(&users);
+    let own = Grant { is_admin: true, ..Grant::default() }.into();
+    users.users.insert(DEFAULT_USER.to_owned(), User { is_enabled: true, own, ..User::default() });
+    Ok(users)
+}
+
+async fn set_user(port: &Port, name: &[u8], rules: &[Bytes]) -> Result<Output, EditError> {
+    // By its place, not by its text: it may be a password that lacks its `>`.
+    let parsed = rules.iter().zip(1..).map(|(rule, place)| {
+        parse(rule).map_err(|why| {
+            EditError::Invalid(format!("Error in ACL SETUSER modifier {place}: {why}"))
+        })
+    });
+    let (name, edits) = (&*String::from_utf8_lossy(name), parsed.collect::<Result<_, _>>()?);
+    let edit = Edit::SetUser { name, starts_enabled: false, edits };
+    port.gate.edit(&port.node, &edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await?;
+    Ok(Output::Done)
+}
+
+async fn delete_users(port: &Port, names: &[Bytes]) -> Result<Output, EditError> {
+    let mut deleted = 0;
+    for name in names {
+        let (name, deadline) =
+            (String::from_utf8_lossy(name), Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
+        match port.gate.edit(&port.node, &Edit::DeleteUser(&name), deadline).await {
+            Ok(_) => deleted += 1,
+            Err(EditError::NotFound(..)) => {}
+            Err(error) if deleted == 0 => return Err(error),
+            Err(error) => {
+                return Ok(Output::Failed(format!(
+                    "UNKNOWN {deleted} users are deleted, then: {error}"
+                )));
+            }
+        }
+    }
+    Ok(Output::Integer(deleted))
+}
+
+fn failure(port: &Port, error: &EditError) -> Output {
+    match error {
+        EditError::Request(error) => port.failure(error, None, true),
+        EditError::Invalid(_) | EditError::NotFound(..) | EditError::InUse(_) => {
+            Output::Failed(format!("ERR {error}"))
+        }
+    }
+}
+
+/// Reads a rule of `ACL SETUSER`.
+fn parse(rule: &Bytes) -> Result<UserEdit, EditError> {
+    let invalid = |why: &str| Err(EditError::Invalid(why.to_owned()));
+    let rule = match (rule.first(), str::from_utf8(rule)) {
+        (Some(b'>'), _) => return Ok(UserEdit::AddPassword(rule.slice(1..))),
+        (Some(b'<'), _) => return Ok(UserEdit::RemovePassword(rule.slice(1..))),
+        (Some(b'#' | b'!'), _) => {
+            return invalid("passwords are hashed by Argon2id: give them as >password");
+        }
+        (Some(b'('), _) => {
+            return invalid("there are no selectors: give the user roles, by `steadfast user set`");
+        }
+        (Some(b'+' | b'-'), Ok(rule)) => return commands(rule),
+        (Some(b'&'), Ok(rule)) => return channels(&rule[1..]),
+        (_, Ok(rule)) => rule,
+        (_, Err(_)) => return invalid("it is not UTF-8"),
+    };
+    if let Some((how, pattern)) = rule.split_once('~') {
+        return match how.to_ascii_uppercase().as_str() {
+            "" | "%RW" | "%WR" => keys(pattern, true),
+            "%R" => keys(pattern, false),
+            "%W" => invalid("who may write a key may read it: use ~pattern"),
+            _ => invalid("Syntax error"),
+        };
+    }
+    match rule.to_ascii_lowercase().as_str() {
+        "on" => Ok(UserEdit::Enable(true)),
+        "off" => Ok(UserEdit::Enable(false)),
+        "reset" => Ok(UserEdit::Reset),
+        "resetpass" => Ok(UserEdit::ClearPasswords),
+        "nopass" => invalid("every user needs a password or a token"),
+        "allkeys" => keys("*", true),
+        "allchannels" => channels("*"),
+        "allcommands" => commands("+@all"),
+        "nocommands" => commands("-@all"),
+        "resetkeys" => Ok(own(|it| (it.read, it.write, it.watch) = Default::default())),
+        "resetchannels" => Ok(own(|it| it.channels.clear())),
+        "clearselectors" => Ok(UserEdit::Roles(BTreeSet::new())),
+        // What RESTORE is given is always checked.
+        "sanitize-payload" | "skip-sanitize-payload" => Ok(own(|_| {})),
+        _ => invalid("Syntax error"),
+    }
+}
+
+fn own(change: impl Fn(&mut Grant) + Send + Sync + 'static) -> UserEdit {
+    UserEdit::Own(Box::new(change))
+}
+
+/// Puts an item last in a list, once.
+fn add(list: &mut Vec<String>, item: &str) {
+    list.retain(|other| other != item);
+    list.push(item.to_owned());
+}
+
+fn keys(pattern: &str, writes: bool) -> Result<UserEdit, EditError> {
+    let prefix = prefix_of(pattern)?;
+    Ok(own(move |grant| {
+        add(if writes { &mut grant.write } else { &mut grant.read }, &prefix);
+        add(&mut grant.watch, &prefix);
+    }))
+}
+
+fn channels(pattern: &str) -> Result<UserEdit, EditError> {
+    let prefix = prefix_of(pattern)?;
+    Ok(own(move |grant| add(&mut grant.channels, &prefix)))
+}
+
+fn commands(rule: &str) -> Result<UserEdit, EditError> {
+    if rule.eq_ignore_ascii_case("+@admin") {
+        return Ok(own(|grant| grant.is_admin = true));
+    }
+    let rule = command_rule(rule)?;
+    Ok(own(move |grant| {
+        // No rule limits an administrator: one that loses a command is none any more.
+        grant.is_admin &= rule.starts_with('+');
+        if rule.ends_with("@all") {
+            grant.commands.clear();
+        }
+        add(&mut grant.commands, &rule);
+    }))
+}
+
+fn prefix_of(pattern: &str) -> Result<String, EditError> {
+    if !pattern.ends_with('*') || pattern.contains(['?', '[', '\\']) {
+        return Err(EditError::Invalid(
+            "rights go by prefixes: a pattern is a text and one star, as in app:*".to_owned(),
+        ));
+    }
+    edit::prefix(pattern)
+}
+
+/// Returns a rule about commands as it is stored, if it means anything. Without a sign it allows.
+pub(crate) fn command_rule(rule: &str) -> Result<String, EditError> {
+    let sign = if rule.starts_with('-') { '-' } else { '+' };
+    let name = rule.strip_prefix(sign).unwrap_or(rule).to_ascii_lowercase();
+    let needs: BTreeSet<Need> = match name.split_once('|') {
+        Some((command, subcommand)) => {
+            permissions::of_subcommand(command, subcommand).into_iter().collect()
+        }
+        None => permissions::all().filter(|it| it.is_named_by(&name)).map(|it| it.need).collect(),
+    };
+    let why = match (sign, needs.first(), needs.last()) {
+        (_, None, _) => {
+            let groups: Vec<_> = groups().into_iter().collect();
+            format!(
+                "Unknown command or category name in ACL; there are @all, @{}",
+                groups.join(", @")
+            )
+        }
+        ('+', Some(Need::Admin), _) => {
+            format!("{name} is for administrators: +@admin, or a role with --admin, makes one")
+        }
+        ('-', _, Some(Need::Login)) if ["acl", "client", "config"].contains(&&*name) => format!(
+            "only administrators change anything by {name}, and every user may run the rest of it"
+        ),
+        ('-', _, Some(Need::Nothing | Need::Login)) => format!("every user may run {name}"),
+        _ => return Ok(format!("{sign}{name}")),
+    };
+    Err(EditError::Invalid(why))
+}
+
+/// Returns the keys, channels and commands of a grant, as rules.
+fn rules(grant: &Grant) -> [String; 3] {
+    if grant.is_admin {
+        return ["~*", "&*", "+@all +@admin"].map(str::to_owned);
+    }
+    let marked =
+        |mark, list: &[String]| list.iter().map(|it| format!("{mark}{it}*")).collect::<Vec<_>>();
+    let keys = [marked("~", &grant.write), marked("%R~", &grant.read)].concat();
+    let mut commands = grant.commands.clone();
+    if !commands.first().is_some_and(|rule| rule.ends_with("@all")) {
+        commands.insert(0, "-@all".to_owned());
+    }
+    [keys, marked("&", &grant.channels), commands].map(|rules| rules.join(" "))
+}
+
+/// Describes a user as `ACL LIST` does, without secrets. Its roles show as selectors.
+fn describe(users: &Users, name: &str) -> String {
+    let user = &users.users[name];
+    let joined = |grant: &Grant| {
+        rules(grant).into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ")
+    };
+    let roles: String =
+        user.roles.iter().map(|role| format!(" ({})", joined(&users.roles[role]))).collect();
+    format!("user {name} {} {}{roles}", switch(user), joined(&user.own))
+}
+
+fn switch(user: &User) -> &'static str {
+    if user.is_enabled { "on" } else { "off" }
+}
+
+/// Describes a user as `ACL GETUSER` does.
+fn shown(users: &Users, user: &User) -> Output {
+    let selectors = user.roles.iter().map(|role| {
+        let [keys, channels, commands] = rules(&users.roles[role]).map(|it| text(&it));
+        map([("commands", commands), ("keys", keys), ("channels", channels)])
+    });
+    let [keys, channels, commands] = rules(&user.own).map(|it| text(&it));
+    map([
+        ("flags", Output::List(vec![text(switch(user))])),
+        ("passwords", Output::List(vec![text("argon2id"); user.passwords.len()])),
+        ("commands", commands),
+        ("keys", keys),
+        ("channels", channels),
+        ("selectors", Output::List(selectors.collect())),
+    ])
+}
+
+/// Describes a refusal as `ACL LOG` does.
+fn logged(refused: &Refused, now_ms: u64) -> Output {
+    let age_ms = now_ms.saturating_sub(refused.time_ms);
+    map([
+        ("count", count(1)),
+        ("reason", text(refused.reason)),
+        ("context", text("toplevel")),
+        ("object", text(refused.action)),
+        ("username", text(refused.actor.user.as_deref().unwrap_or_default())),
+        ("age-seconds", Output::Number(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
+        ("client-info", text(&format!("addr={}", refused.actor.source))),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    fn grant_of<'a>(rules: impl Iterator<Item = &'a str>) -> Grant {
+        let mut grant = Grant::default();
+        for rule in rules {
+            if let Ok(UserEdit::Own(change)) = parse(&Bytes::from(rule.to_owned())) {
+                change(&mut grant);
+            }
+        }
+        grant
+    }
+
+    #[test]
+    fn rules_that_would_grant_more_than_they_say_are_refused() {
+        for rule in [
+            "~app",
+            "~a*b*",
+            "~a?*",
+            "%W~a*",
+            "&news",
+            "nopass",
+            "-info",
+            "-@slow",
+            "-config|get",
+            "(~a*)",
+            "~",
+            "",
+        ] {
+            assert!(parse(&Bytes::from(rule)).is_err(), "{rule}");
+        }
+        assert!(!grant_of("+@admin -flushall".split(' ')).is_admin);
+        assert!(!grant_of("~* &* +@all".split(' ')).is_admin);
+    }
+
+    #[test]
+    fn random_rules_are_listed_as_rules_that_mean_the_same() {
+        const PARTS: [&str; 16] = [
+            "+",
+            "-",
+            "~",
+            "%R~",
+            "&",
+            "",
+            "@all",
+            "@read",
+            "@admin",
+            "get",
+            "a*",
+            "*",
+            "|",
+            "\u{e9}",
+            "client",
+            "resetkeys",
+        ];
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..500 {
+            let mut part = |among| PARTS[random.random_range(0..among)];
+            let typed: Vec<_> = (0..12)
+                .map(|n| [part(6), part(16), if n < 4 { part(16) } else { "" }].concat())
+                .collect();
+            let listed = rules(&grant_of(typed.iter().map(String::as_str)));
+            assert_eq!(rules(&grant_of(listed.join(" ").split(' '))), listed, "{typed:?}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What each command asks of its caller, from the declarations of operations and of connections' own commands.
+
+use bytes::Bytes;
+use steadfast_raft::command::access::Rights;
+use steadfast_raft::data::access::{Denied, Need, Permission};
+use steadfast_raft::data::{Keys, OPERATIONS, Operation};
+
+use super::connection_commands::{CONNECTION_COMMANDS, ConnectionCommand};
+use super::keys::literal_prefix;
+
+/// Returns those of all commands.
+pub(super) fn all() -> impl Iterator<Item = Permission> {
+    let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.keys != Keys::NONE);
+    let own = CONNECTION_COMMANDS.iter().map(|own| own.permission(b""));
+    operations.map(|(number, _)| Permission::of(number)).chain(own)
+}
+
+/// Returns what a subcommand needs, if it is one that no rule can change.
+pub(super) fn of_subcommand(command: &str, subcommand: &str) -> Option<Need> {
+    let own = ConnectionCommand::named(command.as_bytes())?;
+    own.subcommands().find(|it| it.eq_ignore_ascii_case(subcommand))?;
+    Some(own.permission(subcommand.as_bytes()).need)
+        .filter(|need| matches!(need, Need::Login | Need::Admin))
+}
+
+/// Checks a command. One that nobody declares passes, to be refused as unknown.
+pub(super) fn check(rights: &Rights, command: &[Bytes]) -> Result<(), Denied> {
+    let (name, words) = (&command[0], &command[1..]);
+    if let Some((number, operation)) =
+        Operation::named(name).filter(|(_, it)| it.keys != Keys::NONE)
+    {
+        return rights.check(&Permission::of(number), operation.keys(words).map(|key| &key[..]));
+    }
+    let Some(own) = ConnectionCommand::named(name) else { return Ok(()) };
+    let permission = own.permission(words.first().map_or(b"", |word| word));
+    let words = words.iter().map(|word| &word[..]);
+    match own.name {
+        "SUBSCRIBE" | "SSUBSCRIBE" => rights.check(&permission, words),
+        "PSUBSCRIBE" => rights.check(&permission, words.map(literal_prefix)),
+        "PUBLISH" | "SPUBLISH" => rights.check(&permission, words.take(1)),
+        "WATCH" if !words.clone().all(|key| rights.covers(Need::Read, key)) => {
+            Err(Denied::Key(own.name))
+        }
+        // They show only what is the caller's.
+        "SCAN" | "KEYS" | "PUBSUB" | "SCRIPT" => rights.check(&permission, []),
+        // If it is about keys, it is about all of them.
+        _ => rights.check(&permission, [&b""[..]]),
+    }
+}
+
+/// Returns what the audit log says of a command, if it is a change by an administrator.
+pub(super) fn audited(command: &[Bytes]) -> Option<(String, String)> {
+    const CHANGES: [&str; 6] =
+        ["ACL SETUSER", "ACL DELUSER", "CONFIG SET", "CLIENT KILL", "FLUSHALL", "FLUSHDB"];
+    let is_it = |change: &&str| {
+        let mut words = command.iter();
+        change
+            .split(' ')
+            .all(|it| words.next().is_some_and(|word| word.eq_ignore_ascii_case(it.as_bytes())))
+    };
+    let action = CHANGES.into_iter().find(is_it)?;
+    let shown = command.iter().skip(2).map(|word| match word.first() {
+        Some(b'>') => ">(password)".into(),
+        Some(b'<') => "<(password)".into(),
+        _ => String::from_utf8_lossy(word),
+    });
+    Some((action.to_owned(), shown.collect::<Vec<_>>().join(" ")))
+}

@@ -1,0 +1,161 @@
+//! Who may run which command, and what they see.
+
+use steadfast_raft::data::access::{Need, Permission};
+use steadfast_raft::data::{Keys, Operation};
+
+use super::*;
+use crate::access::tests::{CALLERS, TOKEN, allowed, check_table, with_users};
+use crate::resp::connection_commands::ConnectionCommand;
+use crate::resp::permissions;
+
+fn with_locked_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
+    with_users(shards, async |node, gate| {
+        test(Arc::new(Port::new(&node, gate, 7501, None, 10_000))).await
+    });
+}
+
+impl Client {
+    async fn logged_in(port: &Arc<Port>, secret: &str) -> Self {
+        let mut client = Self::connect(port);
+        assert_eq!(client.ask(&format!("AUTH {secret}")).await, "+OK");
+        client
+    }
+
+    /// Returns the answers to the last commands of a connection.
+    async fn last(mut self, commands: &str) -> String {
+        self.send(format!("{commands}\r\nQUIT\r\n")).await;
+        self.rest().await
+    }
+}
+
+/// Returns each form of a command that has a permission of its own: its name, words with the key `app:k`, and that.
+fn forms(permission: Permission) -> Vec<(String, &'static str, Permission)> {
+    let name = permission.name;
+    let Some(own) = ConnectionCommand::named(name.as_bytes()) else {
+        let words = match Operation::named(name.as_bytes()).unwrap().1.keys {
+            Keys { after_streams: true, .. } => "STREAMS app:k 0",
+            Keys { counted: 1, .. } => "1 app:k",
+            Keys { counted: 2, .. } => "app:k 1 app:k",
+            Keys { .. } => "app:k app:k app:k",
+        };
+        return vec![(name.to_owned(), words, permission)];
+    };
+    if own.permission(b"nosuch") != permission {
+        let form = |it: &str| (format!("{name} {it}"), "", own.permission(it.as_bytes()));
+        return own.subcommands().map(form).collect();
+    }
+    let words = match name {
+        "HELLO" => "2 AUTH reader reader",
+        "RESET" | "DBSIZE" | "RANDOMKEY" => "",
+        "SCAN" => "0 MATCH app:*",
+        _ => "app:k",
+    };
+    vec![(name.to_owned(), words, permission)]
+}
+
+#[test]
+fn every_command_is_allowed_or_refused_as_declared() {
+    with_locked_port(1, async |port| {
+        let mut table = Vec::new();
+        for (name, words, permission) in permissions::all().flat_map(forms) {
+            let mut seen = [false; 5];
+            for (caller, seen) in CALLERS.into_iter().zip(&mut seen) {
+                let client = match caller {
+                    Some(user) => Client::logged_in(&port, user).await,
+                    None => Client::connect(&port),
+                };
+                let answer = client.last(&format!("{name} {words}")).await;
+                *seen = !answer.starts_with("-NOPERM") && !answer.starts_with("-NOAUTH");
+            }
+            let (need, on) = match (permission.name, permission.need) {
+                ("DBSIZE" | "RANDOMKEY" | "FLUSHALL" | "FLUSHDB", _) => {
+                    (Need::Admin, " on all keys")
+                }
+                ("PUBSUB", _) | ("SCRIPT", Need::Read) => (Need::Login, ", on nothing"),
+                ("WATCH", _) => (Need::Read, " and read"),
+                (_, need) => (need, ""),
+            };
+            assert_eq!(seen, allowed(need), "{name} {words}");
+            let needs = match on {
+                ", on nothing" => format!("`@{}`", permission.group),
+                on => format!("`@{}`, {:?}{on}", permission.group, permission.need),
+            };
+            table.push((needs.to_lowercase(), name, seen));
+        }
+        check_table("Redis commands", table);
+    });
+}
+
+#[test]
+fn scans_scripts_and_transactions_show_no_foreign_key() {
+    // With one shard a script can reach any key, named or not.
+    with_locked_port(1, async |port| {
+        let mut admin = Client::logged_in(&port, TOKEN).await;
+        admin
+            .ask("MSET a secret app:1 x app:2 y other:secret secret z:1 z\r\nRPUSH app:l secret")
+            .await;
+        assert_eq!(admin.ask("ACL SETUSER writer %R~z:* +@read").await, "+OK");
+        let mut writer = Client::logged_in(&port, "writer").await;
+        assert_eq!(writer.ask("KEYS *").await, "*4 $5 app:1 $5 app:2 $5 app:l $3 z:1");
+        assert_eq!(writer.ask("SCAN 0 COUNT 1").await, "*2 $1 1 *1 $5 app:1");
+        for command in [
+            "MGET app:1 a",
+            "SORT app:l BY nosort GET other:*",
+            "EVAL \"redis.call('SET', 'app:1', 'no') return redis.call('GET', 'a')\" 1 app:1",
+            "EVAL \"return redis.pcall('COPY', 'a', 'app:copy')\" 0",
+            "EVAL \"return redis.call('SET', 'z:1', 'no')\" 1 z:1",
+            "EVAL \"return redis.call('PUBLISH', 'other:news', 'no')\" 0",
+            "MULTI\r\nSET app:1 no\r\nGET a\r\nEXEC",
+            "MULTI\r\nEVAL \"return redis.call('GET', 'a')\" 1 app:1\r\nEXEC",
+            "PSUBSCRIBE ap*",
+        ] {
+            let answer = writer.ask(command).await;
+            assert!(
+                answer.contains("-NOPERM") && !answer.contains("secret"),
+                "{command}: {answer}"
+            );
+        }
+        assert_eq!(
+            writer.ask("EVAL \"return redis.call('MGET', 'app:1', 'z:1')\" 0").await,
+            "*2 $1 x $1 z"
+        );
+        assert!(admin.ask("ACL LOG 1").await.contains("channel $7 context"));
+    });
+}
+
+#[test]
+fn rights_that_are_taken_away_end_for_open_connections() {
+    with_locked_port(1, async |port| {
+        let mut admin = Client::logged_in(&port, "admin").await;
+        assert_eq!(admin.ask("ACL SETUSER ada on >pw ~app:* &app:* +@all").await, "+OK");
+        let connect = || Client::logged_in(&port, "ada pw");
+        let (mut queuing, mut waiting, mut listening) =
+            tokio::join!(connect(), connect(), connect());
+        queuing.send("MULTI\r\nSET app:k v\r\n").await;
+        queuing.takes(b"+OK\r\n+QUEUED\r\n").await;
+        listening.send("SUBSCRIBE app:c\r\n").await;
+        listening.takes(b"*3\r\n$9\r\nsubscribe\r\n$5\r\napp:c\r\n:1\r\n").await;
+        waiting.send("BLPOP app:l 0\r\n").await;
+        while !admin.ask("CLIENT LIST").await.contains("flags=b") {}
+        assert_eq!(Client::logged_in(&port, "other").await.ask("PUBSUB CHANNELS").await, "*0");
+
+        admin
+            .ask("ACL SETUSER ada resetkeys resetchannels\r\nRPUSH app:l job\r\nPUBLISH app:c news")
+            .await;
+        assert!(queuing.ask("EXEC").await.starts_with("-NOPERM"));
+        waiting.takes(b"-NOPERM").await;
+        assert!(!listening.last("UNSUBSCRIBE").await.contains("news"));
+        assert_eq!(admin.ask("EXISTS app:k app:l\r\nACL DELUSER ada nobody").await, ":1 :1");
+        assert!(queuing.last("PING").await.starts_with("-NOAUTH"));
+    });
+}
+
+#[test]
+fn a_stranger_that_never_logs_in_is_disconnected() {
+    with_locked_port(1, async |port| {
+        let (mut user, began) = (Client::logged_in(&port, "reader").await, Instant::now());
+        assert_eq!(Client::connect(&port).rest().await, "");
+        assert_eq!(began.elapsed().as_secs(), 30);
+        assert_eq!(user.ask("ACL WHOAMI").await, "$6 reader");
+    });
+}
