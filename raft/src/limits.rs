@@ -132,6 +132,10 @@ pub const GRANT_BYTES_MAX: usize = 8 << 10;
 pub const USER_ITEMS_MAX: usize = 16;
 /// Longest name of a user, a role or a token.
 pub const NAME_BYTES_MAX: usize = 64;
+/// Most bytes of all libraries of functions, which change as one entry.
+pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
+/// Most functions of one library.
+pub const LIBRARY_FUNCTIONS_MAX: usize = 1_000;
 /// Longest handshake message after its fixed head. It must hold [`BOOTS_KEPT_MAX`] nonces.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 /// Most accepted peer connections.

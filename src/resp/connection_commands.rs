@@ -125,6 +125,12 @@ pub(super) const CONNECTION_COMMANDS: &[ConnectionCommand] = &[
     own("FLUSHALL", WRITE, "[ASYNC|SYNC]", "Deletes all keys."),
     own("FLUSHDB", WRITE, "[ASYNC|SYNC]", "Deletes all keys."),
     own(
+        "FUNCTION",
+        SCRIPTING.only("LIST STATS"),
+        "DELETE|FLUSH|KILL|LIST|LOAD|STATS [...]",
+        "Loads, lists and deletes the libraries of functions of the whole cluster.",
+    ),
+    own(
         "HELLO",
         OPEN,
         "[2|3 [AUTH username password] [SETNAME name]]",

@@ -16,6 +16,7 @@
 //!   own          the commands that are no operations on data
 //!     about        COMMAND, CONFIG
 //!     acl          ACL; permissions has what each command asks of its caller
+//!     functions    FUNCTION
 //!     info         INFO
 //!     keys         SCAN, KEYS, FLUSHALL
 //!     cluster      where clients that route themselves find each slot
@@ -47,6 +48,7 @@ mod clients;
 mod cluster;
 mod connection;
 mod connection_commands;
+mod functions;
 mod info;
 mod keys;
 mod parser;

@@ -42,7 +42,7 @@ pub(super) fn check(rights: &Rights, command: &[Bytes]) -> Result<(), Denied> {
             Err(Denied::Key(own.name))
         }
         // They show only what is the caller's.
-        "SCAN" | "KEYS" | "PUBSUB" | "SCRIPT" => rights.check(&permission, []),
+        "SCAN" | "KEYS" | "PUBSUB" | "SCRIPT" | "FUNCTION" => rights.check(&permission, []),
         // If it is about keys, it is about all of them.
         _ => rights.check(&permission, [&b""[..]]),
     }
@@ -50,8 +50,17 @@ pub(super) fn check(rights: &Rights, command: &[Bytes]) -> Result<(), Denied> {
 
 /// Returns what the audit log says of a command, if it is a change by an administrator.
 pub(super) fn audited(command: &[Bytes]) -> Option<(String, String)> {
-    const CHANGES: [&str; 6] =
-        ["ACL SETUSER", "ACL DELUSER", "CONFIG SET", "CLIENT KILL", "FLUSHALL", "FLUSHDB"];
+    const CHANGES: [&str; 9] = [
+        "ACL SETUSER",
+        "ACL DELUSER",
+        "CONFIG SET",
+        "CLIENT KILL",
+        "FLUSHALL",
+        "FLUSHDB",
+        "FUNCTION LOAD",
+        "FUNCTION DELETE",
+        "FUNCTION FLUSH",
+    ];
     let is_it = |change: &&str| {
         let mut words = command.iter();
         change
@@ -62,7 +71,8 @@ pub(super) fn audited(command: &[Bytes]) -> Option<(String, String)> {
     let shown = command.iter().skip(2).map(|word| match word.first() {
         Some(b'>') => ">(password)".into(),
         Some(b'<') => "<(password)".into(),
-        _ => String::from_utf8_lossy(word),
+        // Of a library, the line that has its name.
+        _ => String::from_utf8_lossy(word.split(|byte| *byte == b'\n').next().unwrap_or(word)),
     });
     Some((action.to_owned(), shown.collect::<Vec<_>>().join(" ")))
 }

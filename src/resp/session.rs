@@ -25,7 +25,7 @@ use super::pipeline::{Joined, NoRoom, Pipeline, Sender};
 use super::port::Port;
 use super::reply::{Protocol, count, map, text};
 use super::subscriptions::{Change, Subscriptions};
-use super::{about, acl, cluster, info, keys, permissions, pop, subscriptions};
+use super::{about, acl, cluster, functions, info, keys, permissions, pop, subscriptions};
 use crate::access::audit::Actor;
 use crate::access::{self, Login, LoginError};
 
@@ -430,6 +430,7 @@ impl Session {
                 let parts = [ms / 1_000, ms % 1_000 * 1_000];
                 Ok(Output::List(parts.map(|part| text(&part.to_string())).to_vec()))
             }
+            ("FUNCTION", [what, rest @ ..]) => functions::answer(port, what, rest).await,
             ("SCRIPT", rest) => port.node.script(rest),
             ("SCAN", [cursor, options @ ..]) => keys::scan(port, node, cursor, options).await,
             ("KEYS", [pattern]) => keys::matching(node, pattern).await,

@@ -164,9 +164,17 @@ impl Locked {
     }
 
     /// Returns the status and body of what a node answers `ada`, whose password is `open sesame`.
-    fn ask_as_ada(&self, node: usize, method: &str, target: &str, body: &str) -> Option<(u16, String)> {
-        let headers = [("Authorization", "Basic YWRhOm9wZW4gc2VzYW1l"), ("Content-Type", "application/json")];
-        let answer = self.nodes[node].client().send(method, target, &headers, body.as_bytes()).ok()?;
+    fn ask_as_ada(
+        &self,
+        node: usize,
+        method: &str,
+        target: &str,
+        body: &str,
+    ) -> Option<(u16, String)> {
+        let headers =
+            [("Authorization", "Basic YWRhOm9wZW4gc2VzYW1l"), ("Content-Type", "application/json")];
+        let answer =
+            self.nodes[node].client().send(method, target, &headers, body.as_bytes()).ok()?;
         Some((answer.status, answer.text()))
     }
 }
@@ -179,7 +187,10 @@ fn users_hold_at_every_node_and_without_a_majority() {
     let [password, audit] = ["password", "audit"].map(|name| cluster.files[0].with_file_name(name));
     std::fs::write(&password, "\u{feff}open sesame\r\n").expect("a new file");
     cluster.exits(0, 0, "role set shop --write shop/ --timeout 30s");
-    let set = format!("user set ada --role shop --timeout 30s --show-curl --password-file {}", password.display());
+    let set = format!(
+        "user set ada --role shop --timeout 30s --show-curl --password-file {}",
+        password.display()
+    );
     let mut said = cluster.exits(0, 0, &set);
     let token = cluster.exits(0, 0, "-q token create ada laptop --ttl 90d --timeout 30s");
     std::fs::write(&cluster.files[1], &token).expect("a file");
@@ -198,7 +209,8 @@ fn users_hold_at_every_node_and_without_a_majority() {
     cluster.exits(0, 1, "put shop/cart full --timeout 30s");
     said += &cluster.exits(5, 1, "get private");
     said += &cluster.exits(5, 1, "role set shop --admin");
-    let change = r#""event":"change","user":"default","source":"127.0.0.1","action":"PUT /v1/roles/shop"#;
+    let change =
+        r#""event":"change","user":"default","source":"127.0.0.1","action":"PUT /v1/roles/shop"#;
     assert!(cluster.nodes.iter().any(|node| node.said().contains(change)));
     said.extend(cluster.nodes.iter().map(Process::said));
 

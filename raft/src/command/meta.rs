@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::access::Users;
 use super::eviction::Policy;
+use super::library::Libraries;
 use super::membership::Decision;
 use crate::types::{ClusterId, Epoch, GroupId, NodeId, Release, ReplicaId, ShardId, Slot};
 
@@ -58,6 +59,8 @@ pub enum MetaCommand {
     Evict(Policy),
     /// Replaces users and roles. Void unless they are the next version. Only where each replica knows it.
     Users(Arc<Users>),
+    /// Replaces the libraries of functions, in the same way.
+    Libraries(Arc<Libraries>),
     /// Carries out a decision. Void on any other map than the one it was made on.
     Decide {
         /// The version of that map.

@@ -12,6 +12,7 @@ pub mod call;
 pub mod codec;
 pub mod eviction;
 pub mod increment;
+pub mod library;
 pub mod membership;
 pub mod meta;
 pub mod transaction;

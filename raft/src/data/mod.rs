@@ -264,6 +264,8 @@ operations![
     &stream::info::XINFO,
     &stream::parts::XLOAD,
     &key::lease::MISSLEASE,
+    &script::FCALL,
+    &script::FCALL_RO,
 ];
 
 /// Longest name of an operation.

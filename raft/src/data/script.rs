@@ -28,6 +28,7 @@ use crate::types::{LogTime, Slot};
 
 const WORDS: &str = "script numkeys [key ...] [arg ...]";
 const HASHED_WORDS: &str = "sha1 numkeys [key ...] [arg ...]";
+const FUNCTION_WORDS: &str = "function numkeys [key ...] [arg ...]";
 
 const fn script(name: &'static str, words: &'static str, summary: &'static str) -> Operation {
     Operation { name, words, summary, keys: Keys::COUNTED_BY_SECOND, run: Run::Script(check) }
@@ -44,6 +45,12 @@ pub const EVAL_RO: Operation = script("EVAL_RO", WORDS, "Runs a script that must
 /// Runs what is known by its hash and only reads.
 pub const EVALSHA_RO: Operation =
     script("EVALSHA_RO", HASHED_WORDS, "Runs one that the node has seen and that must not write.");
+/// Calls a function. The node that takes the call puts a script in the place of its name.
+pub const FCALL: Operation =
+    script("FCALL", FUNCTION_WORDS, "Calls a function that FUNCTION LOAD has loaded, as a script.");
+/// Calls one that only reads.
+pub const FCALL_RO: Operation =
+    script("FCALL_RO", FUNCTION_WORDS, "Calls one that has the flag no-writes.");
 
 /// What Redis says of a hash that no script is known by. Clients then send the text.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -366,6 +373,7 @@ pub type Interpreter<'a> =
 
 /// Commands of connections and nodes, which a script has no part in.
 const ELSEWHERE: &[&[u8]] = &[
+    b"ACL",
     b"AUTH",
     b"CLIENT",
     b"CLUSTER",
@@ -375,6 +383,7 @@ const ELSEWHERE: &[&[u8]] = &[
     b"EXEC",
     b"FLUSHALL",
     b"FLUSHDB",
+    b"FUNCTION",
     b"HELLO",
     b"INFO",
     b"KEYS",

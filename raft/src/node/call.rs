@@ -55,6 +55,8 @@ impl Node {
     pub fn call(&self, operation: u16, words: Vec<Bytes>) -> Result<Call, Failure> {
         let call = Call { operation, words };
         let spec = data::check(&call)?;
+        // Before it is measured: a script may be much longer than its name.
+        let call = self.with_function(spec, self.inner.scripts.complete(call))?;
         let (bytes, bytes_max) = (call.bytes(), limits::TRANSACTION_BYTES_MAX);
         if bytes_max < bytes {
             let why = format!("ERR the command has {bytes} bytes; one has at most {bytes_max}");
@@ -71,8 +73,7 @@ impl Node {
                 return Err(CROSSSLOT.into());
             }
         }
-        let call = sort::reading(call);
-        Ok(self.inner.scripts.complete(call))
+        Ok(sort::reading(call))
     }
 
     /// Whether one shard has all keys, so that any of them can change at once. Clients that route themselves are

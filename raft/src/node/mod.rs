@@ -43,6 +43,7 @@ mod facts;
 mod follow;
 mod forward;
 mod founding;
+mod functions;
 pub mod identity;
 pub mod leaders;
 mod lifecycle;

@@ -79,7 +79,9 @@ impl Scripts {
 
     /// Puts the text of a script into a call that has its hash, if it is known, and remembers the text of others.
     pub(super) fn complete(&self, mut call: Call) -> Call {
-        let Some(script) = call.script().filter(|it| it.operation.is_none()) else { return call };
+        let is_eval =
+            || Operation::numbered(call.operation).is_some_and(|it| it.name.starts_with("EVAL"));
+        let Some(script) = call.script().filter(|_| is_eval()) else { return call };
         if !script.is_hash {
             self.known().keep(script.text);
             return call;

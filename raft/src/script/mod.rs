@@ -45,6 +45,7 @@ use crate::limits;
 mod bits;
 mod json;
 mod layout;
+pub mod library;
 mod pack;
 mod pattern;
 mod value;

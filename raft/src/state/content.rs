@@ -14,7 +14,7 @@
 //!
 //! Version 4 is written where something needs it: a map that says which release every node runs, or a
 //! collection, which no log has before; version 5 where keys are evicted, or a policy says so; version 6 where
-//! there have been users. Earlier versions are still read:
+//! there have been users or functions. Earlier versions are still read:
 //! version 1 had no map, and that of version 2 had nodes that never came or went.
 //!
 //! Nothing else is in the stream, for nothing else is independent: the index of deadlines and the
@@ -64,7 +64,7 @@ impl State {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
         let is_first = self.meta.release() == Release::FIRST && !self.keyspace.has_collections();
         let uses = self.keyspace.uses();
-        let version = if self.meta.users().version != 0 {
+        let version = if self.meta.users().version != 0 || self.meta.libraries().version != 0 {
             CONTENT_VERSION
         } else if self.meta.eviction() != Policy::NoEviction || !uses.pages().is_empty() {
             CONTENT_VERSION_EVICTING

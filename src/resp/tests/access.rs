@@ -71,7 +71,9 @@ fn every_command_is_allowed_or_refused_as_declared() {
                 ("DBSIZE" | "RANDOMKEY" | "FLUSHALL" | "FLUSHDB", _) => {
                     (Need::Admin, " on all keys")
                 }
-                ("PUBSUB", _) | ("SCRIPT", Need::Read) => (Need::Login, ", on nothing"),
+                ("PUBSUB", _) | ("SCRIPT" | "FUNCTION", Need::Read) => {
+                    (Need::Login, ", on nothing")
+                }
                 ("WATCH", _) => (Need::Read, " and read"),
                 (_, need) => (need, ""),
             };

@@ -43,3 +43,42 @@ fn a_script_is_sent_once_and_then_called_by_its_hash() {
         assert!(answers.ends_with(" :7"), "{answers}");
     });
 }
+
+#[test]
+fn functions_are_loaded_called_and_deleted() {
+    const LIBRARY: &str = "\"#!lua name=counters\\n\
+        local function add(keys, args) return redis.call('INCRBY', keys[1], args[1]) end\\n\
+        redis.register_function('add', add)\\n\
+        redis.register_function{function_name='peek', callback=add, flags={'no-writes'}} -- last\"";
+    with_port(3, async |port| {
+        let mut client = Client::connect(&port);
+        let load = |code: &str| format!("FUNCTION LOAD \"#!lua name=other\\n{code}\"");
+        for (command, answer) in [
+            (&*format!("FUNCTION LOAD {LIBRARY}"), "$8 counters"),
+            (&format!("FUNCTION LOAD {LIBRARY}"), "-ERR Library 'counters' already exists"),
+            (&format!("FUNCTION LOAD REPLACE {LIBRARY}"), "$8 counters"),
+            ("FCALL add 1 n 5\r\nFCALL ADD 1 n 2", ":5 :7"),
+            ("FCALL add 1 n x", "on @user_script:2."),
+            ("FCALL peek 1 n 1", "-ERR Write commands are not allowed"),
+            ("FCALL_RO add 1 n 1", "-ERR Can not execute a script with write flag"),
+            ("FCALL \"return 1\" 0", "-ERR Function not found"),
+            ("EVAL \"return type(redis.register_function)\" 0", "$3 nil"),
+            (
+                "FUNCTION LIST LIBRARYNAME c*",
+                "$4 peek $11 description $-1 $5 flags *1 $9 no-writes",
+            ),
+            ("FUNCTION LOAD \"return 1\"", "-ERR Missing library metadata"),
+            (&load("return 1"), "-ERR No functions registered"),
+            (&load("redis.register_function('add', type)"), "-ERR Function add already exists"),
+            (&load("redis.register_function([[a'b]], type)"), "-ERR Function names can only"),
+            (&load("redis.call('GET', 'n')"), "-NOPERM"),
+            (
+                "FUNCTION DELETE counters\r\nFCALL add 1 n 1\r\nGET n",
+                "+OK -ERR Function not found $1 7",
+            ),
+        ] {
+            let found = client.ask(command).await;
+            assert!(found.contains(answer), "{command}: {found}");
+        }
+    });
+}

@@ -11,6 +11,7 @@
 //!              8 release    major u16 | minor u16
 //!              9 evict      policy u8
 //!             10 users      see [`crate::command::access`]
+//!             11 libraries  see [`crate::command::library`]
 //!
 //!   addresses  peer text | http text
 //!   records    shards u16 | record ...
@@ -30,6 +31,7 @@ use super::fields::{
 use super::membership::{decision_bytes, get_decision, put_decision};
 use crate::command::access::Users;
 use crate::command::eviction::Policy;
+use crate::command::library::Libraries;
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::limits;
 use crate::types::{ClusterId, Epoch, GroupId, NodeId, Release, ReplicaId, ShardId};
@@ -44,6 +46,7 @@ const DECIDE: u8 = 7;
 const RELEASE: u8 = 8;
 const EVICT: u8 = 9;
 const USERS: u8 = 10;
+const LIBRARIES: u8 = 11;
 
 const CREATING: u8 = 0;
 const ACTIVE: u8 = 1;
@@ -62,6 +65,7 @@ pub(super) fn bytes(command: &MetaCommand) -> usize {
         MetaCommand::Changed { .. } => 4 + 8 + 1,
         MetaCommand::Evict(_) => 1,
         MetaCommand::Users(users) => users.bytes(),
+        MetaCommand::Libraries(libraries) => libraries.bytes(),
         MetaCommand::Decide { at: _, decision } => 8 + decision_bytes(decision),
     }
 }
@@ -122,6 +126,10 @@ pub(super) fn put(out: &mut BytesMut, command: &MetaCommand) {
             out.put_u8(USERS);
             users.put(out);
         }
+        MetaCommand::Libraries(libraries) => {
+            out.put_u8(LIBRARIES);
+            libraries.put(out);
+        }
         MetaCommand::Evict(policy) => {
             out.put_u8(EVICT);
             out.put_u8(*policy as u8);
@@ -160,6 +168,7 @@ pub(super) fn get(input: &mut Bytes) -> Result<MetaCommand, DecodeError> {
         }
         RELEASE => Ok(MetaCommand::Release(get_release(input)?)),
         USERS => Ok(MetaCommand::Users(Users::get(input)?.into())),
+        LIBRARIES => Ok(MetaCommand::Libraries(Libraries::get(input)?.into())),
         EVICT => Ok(MetaCommand::Evict(Policy::from_tag(input.try_get_u8()?)?)),
         tag => Err(DecodeError::UnknownTag { what: "meta command", tag }),
     }

@@ -13,9 +13,9 @@
 //!   in version 5:
 //!   policy of eviction u8
 //!   in version 6:
-//!   users
+//!   users | libraries
 //!
-//!   addresses, records, change, request, users: as in entries
+//!   addresses, records, change, request, users, libraries: as in entries
 //! ```
 
 use std::collections::BTreeMap;
@@ -32,6 +32,7 @@ use crate::command::codec::meta::{
 };
 use crate::command::codec::{DecodeError, fields};
 use crate::command::eviction::Policy;
+use crate::command::library::Libraries;
 use crate::types::{ClusterId, Epoch, LogTime, NodeId, OperationId, ShardId};
 
 const JOINING: u8 = 0;
@@ -75,6 +76,7 @@ impl Meta {
         }
         if 6 <= content {
             self.users.put(out);
+            self.libraries.put(out);
         }
     }
 
@@ -102,6 +104,7 @@ impl Meta {
         }
         if 6 <= content {
             meta.users = Users::get(input)?.into();
+            meta.libraries = Libraries::get(input)?.into();
         }
         Ok(meta)
     }

@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use crate::command::access::Users;
 use crate::command::eviction::Policy;
+use crate::command::library::Libraries;
 use crate::command::membership::{MembershipChange, Request};
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::types::{
@@ -55,6 +56,7 @@ pub struct Meta {
     /// Which keys go when a node is full.
     eviction: Policy,
     users: Arc<Users>,
+    libraries: Arc<Libraries>,
 }
 
 /// A node in the map.
@@ -135,6 +137,11 @@ impl Meta {
         &self.users
     }
 
+    /// Returns the libraries of functions.
+    pub fn libraries(&self) -> &Arc<Libraries> {
+        &self.libraries
+    }
+
     /// Returns the highest id that a node was given.
     pub fn last_node(&self) -> NodeId {
         self.last_node
@@ -209,6 +216,7 @@ impl Meta {
             MetaCommand::Release(release) => self.release < *release,
             MetaCommand::Evict(policy) => self.eviction != *policy,
             MetaCommand::Users(users) => users.version == self.users.version + 1,
+            MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
             MetaCommand::Decide { at, decision } => *at == self.version && self.allows(decision),
         }
     }
@@ -244,6 +252,7 @@ impl Meta {
             MetaCommand::Release(release) => self.release = *release,
             MetaCommand::Evict(policy) => self.eviction = *policy,
             MetaCommand::Users(users) => self.users = Arc::clone(users),
+            MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Decide { decision, .. } => self.carry_out(decision, now),
         }
     }

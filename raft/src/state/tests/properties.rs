@@ -294,6 +294,7 @@ impl Plain {
             | MetaCommand::Release(_)
             | MetaCommand::Evict(_)
             | MetaCommand::Users(_)
+            | MetaCommand::Libraries(_)
             | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),
             MetaCommand::Announce { node, addresses } => {
                 for (_, told) in self.nodes.iter_mut().filter(|(it, _)| it == node) {
@@ -341,6 +342,7 @@ fn is_in_plain_words(command: &Command) -> bool {
                 | MetaCommand::Release(_)
                 | MetaCommand::Evict(_)
                 | MetaCommand::Users(_)
+                | MetaCommand::Libraries(_)
                 | MetaCommand::Decide { .. }
         )
     )

@@ -1,0 +1,109 @@
+//! `FUNCTION`: the libraries of the whole cluster.
+
+use bytes::Bytes;
+use steadfast_raft::command::call::Output;
+use steadfast_raft::command::library::{Function, Libraries};
+use steadfast_raft::data::Failure;
+use steadfast_raft::data::pattern::matches;
+use steadfast_raft::limits;
+use tokio::time::Instant;
+
+use super::about::SYNTAX_ERROR;
+use super::port::Port;
+use super::reply::{count, map, text};
+
+/// Answers `FUNCTION`.
+pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
+    let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    match (what.to_ascii_uppercase().as_slice(), words) {
+        (b"LOAD", [code]) => load(port, code, false).await,
+        (b"LOAD", [option, code]) if is(option, "REPLACE") => load(port, code, true).await,
+        (b"DELETE", [name]) => {
+            let name = String::from_utf8_lossy(name);
+            edit(port, Output::Done, |all| {
+                Ok(all.by_name.remove(&*name).map(drop).ok_or("ERR Library not found")?)
+            })
+            .await
+        }
+        (b"FLUSH", [] | [_]) if words.iter().all(|it| is(it, "SYNC") || is(it, "ASYNC")) => {
+            edit(port, Output::Done, |all| {
+                all.by_name.clear();
+                Ok(())
+            })
+            .await
+        }
+        (b"LIST", options) => list(&port.node.libraries(), options),
+        (b"STATS", []) => {
+            let all = &port.node.libraries().by_name;
+            let functions: usize = all.values().map(|library| library.functions.len()).sum();
+            let lua =
+                map([("libraries_count", count(all.len())), ("functions_count", count(functions))]);
+            Ok(map([("running_script", Output::Nil), ("engines", map([("LUA", lua)]))]))
+        }
+        // Each ends by itself, soon.
+        (b"KILL", []) => Err("NOTBUSY No scripts in execution right now.".into()),
+        (b"DUMP" | b"RESTORE", _) => {
+            Err("ERR libraries are copied by FUNCTION LIST WITHCODE and FUNCTION LOAD".into())
+        }
+        _ => Err("ERR unknown subcommand or wrong number of arguments for 'FUNCTION'".into()),
+    }
+}
+
+async fn load(port: &Port, code: &Bytes, replaces: bool) -> Result<Output, Failure> {
+    let (name, library) = port.node.read_library(code.clone()).await?;
+    let add = |all: &mut Libraries| {
+        if all.by_name.remove(&name).is_some() && !replaces {
+            return Err(Failure(format!("ERR Library '{name}' already exists").into()));
+        }
+        if let Some((_, taken)) =
+            library.functions.iter().find_map(|it| all.find(it.name.as_bytes()))
+        {
+            return Err(Failure(format!("ERR Function {} already exists", taken.name).into()));
+        }
+        all.by_name.insert(name.clone(), library.clone());
+        Ok(())
+    };
+    edit(port, text(&name), add).await
+}
+
+async fn edit(
+    port: &Port,
+    answer: Output,
+    edit: impl Fn(&mut Libraries) -> Result<(), Failure>,
+) -> Result<Output, Failure> {
+    match port.node.edit_libraries(edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await {
+        Ok(edited) => edited.map(|()| answer),
+        Err(error) => Ok(port.failure(&error, None, true)),
+    }
+}
+
+fn list(all: &Libraries, options: &[Bytes]) -> Result<Output, Failure> {
+    let (mut options, mut pattern, mut with_code) = (options.iter(), &b"*"[..], false);
+    while let Some(option) = options.next() {
+        match option.to_ascii_uppercase().as_slice() {
+            b"WITHCODE" => with_code = true,
+            b"LIBRARYNAME" => pattern = options.next().ok_or(SYNTAX_ERROR)?,
+            _ => return Err(SYNTAX_ERROR.into()),
+        }
+    }
+    let function = |it: &Function| {
+        map([
+            ("name", text(&it.name)),
+            (
+                "description",
+                if it.description.is_empty() { Output::Nil } else { text(&it.description) },
+            ),
+            ("flags", Output::Set(it.flags.iter().map(|flag| text(flag)).collect())),
+        ])
+    };
+    let named = all.by_name.iter().filter(|(name, _)| matches(pattern, name.as_bytes()));
+    let libraries = named.map(|(name, library)| {
+        let functions = Output::List(library.functions.iter().map(function).collect());
+        let fields =
+            [("library_name", text(name)), ("engine", text("LUA")), ("functions", functions)];
+        let code =
+            with_code.then(|| ("library_code", Output::Bytes(library.code.clone().into_bytes())));
+        Output::Map(fields.into_iter().chain(code).map(|(name, it)| (text(name), it)).collect())
+    });
+    Ok(Output::List(libraries.collect()))
+}
