@@ -58,19 +58,7 @@ pub(super) async fn answer(
                 .get(&*String::from_utf8_lossy(name))
                 .map_or(Output::Nil, |it| shown(&users, it))
         }
-        (b"DRYRUN", [name, command @ ..]) if !command.is_empty() => {
-            let users = known(port)?;
-            let user =
-                users.users.get(&*String::from_utf8_lossy(name)).ok_or("ERR User not found")?;
-            permissions::all()
-                .find(|it| command[0].eq_ignore_ascii_case(it.name.as_bytes()))
-                .ok_or("ERR Command not found")?;
-            let rights = users.rights(user);
-            match permissions::check(&rights, command) {
-                Err(denied) if !rights.is_admin() => text(&denied.to_string()),
-                Ok(()) | Err(_) => Output::Done,
-            }
-        }
+        (b"DRYRUN", [name, command @ ..]) if !command.is_empty() => dry_run(port, name, command)?,
         (b"SETUSER", [name, rules @ ..]) => {
             set_user(port, name, rules).await.unwrap_or_else(|it| failure(port, &it))
         }
@@ -90,6 +78,20 @@ pub(super) async fn answer(
         // Each change is on disk before it is answered.
         (b"SAVE", []) => Output::Done,
         _ => return Err("ERR unknown subcommand or wrong number of arguments for 'ACL'".into()),
+    })
+}
+
+/// Says whether a user may run a command.
+fn dry_run(port: &Port, name: &[u8], command: &[Bytes]) -> Result<Output, Failure> {
+    let users = known(port)?;
+    let user = users.users.get(&*String::from_utf8_lossy(name)).ok_or("ERR User not found")?;
+    permissions::all()
+        .find(|it| command[0].eq_ignore_ascii_case(it.name.as_bytes()))
+        .ok_or("ERR Command not found")?;
+    let rights = users.rights(user);
+    Ok(match permissions::check(&rights, command) {
+        Err(denied) if !rights.is_admin() => text(&denied.to_string()),
+        Ok(()) | Err(_) => Output::Done,
     })
 }
 

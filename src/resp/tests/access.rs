@@ -137,8 +137,7 @@ fn rights_that_are_taken_away_end_for_open_connections() {
         queuing.takes(b"+OK\r\n+QUEUED\r\n").await;
         listening.send("SUBSCRIBE app:c\r\n").await;
         listening.takes(b"*3\r\n$9\r\nsubscribe\r\n$5\r\napp:c\r\n:1\r\n").await;
-        waiting.send("BLPOP app:l 0\r\n").await;
-        while !admin.ask("CLIENT LIST").await.contains("flags=b") {}
+        pops::waits(&port, &mut waiting, "BLPOP app:l 0").await;
         assert_eq!(Client::logged_in(&port, "other").await.ask("PUBSUB CHANNELS").await, "*0");
 
         admin

@@ -11,7 +11,7 @@ async fn waiting(port: &Arc<Port>, command: &str) -> Client {
     client
 }
 
-async fn waits(port: &Arc<Port>, client: &mut Client, command: &str) {
+pub(super) async fn waits(port: &Arc<Port>, client: &mut Client, command: &str) {
     let before = port.lines.clients();
     client.send(format!("{command}\r\n")).await;
     while port.lines.clients() == before {
@@ -94,9 +94,9 @@ fn a_wait_ends_in_time_and_not_before() {
             let took = started.elapsed();
             assert!((ms * MS..(ms + 100) * MS).contains(&took), "{command}: {took:?}");
         }
-        // For ever is long.
+        // Longer than any timeout of a connection or a request.
         let mut patient = waiting(&port, "BRPOPLPUSH q {q}2 0").await;
-        tokio::time::sleep(Duration::from_secs(1_000)).await;
+        tokio::time::sleep(Duration::from_secs(65)).await;
         assert_eq!(client.ask("LPUSH q 1").await, ":1");
         patient.takes(b"$1\r\n1\r\n").await;
     });
