@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_raft::command::access::{Grant, User, UserToken, Users};
+use steadfast_raft::data::access::{Need, Permission};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::RequestError;
@@ -72,6 +73,9 @@ impl Gate {
     ) -> Result<Users, EditError> {
         loop {
             let before = node.newest_users(deadline).await?;
+            // By the newest users: the node that has let the caller in may have been behind.
+            let permission = Permission::new("ACL", "admin", Need::Admin);
+            node.permit(|rights| rights.check(&permission, [])).map_err(RequestError::from)?;
             let mut users = Users::clone(&before);
             self.apply(edit, &mut users, node.wall_ms()).await?;
             check(&users)?;
@@ -107,6 +111,13 @@ impl Gate {
                 return Err(EditError::Invalid(why.to_owned()));
             }
             Edit::SetUser { name, starts_enabled, ref edits } => {
+                // A mistyped name must not pass for a user that was locked out.
+                if starts_enabled
+                    && matches!(edits[..], [UserEdit::Enable(false)])
+                    && !users.users.contains_key(name)
+                {
+                    return Err(missing("user", name));
+                }
                 let new =
                     User { is_enabled: starts_enabled, salt: secret::random(), ..User::default() };
                 let user = users.users.entry(checked_name(name)?).or_insert(new);
@@ -121,10 +132,17 @@ impl Gate {
                 let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
                 let name = checked_name(&token.name)?;
                 user.tokens.retain(|old| old.is_valid(now_ms));
+                let was_unlimited =
+                    user.tokens.iter().any(|old| old.name == name && old.expires_at_ms.is_none());
                 for old in user.tokens.iter_mut().filter(|old| old.name == name) {
                     let taken =
                         || format!("there is a token {name}: to replace it, give an overlap");
                     let end_ms = now_ms + overlap_ms.ok_or_else(|| EditError::InUse(taken()))?;
+                    if !was_unlimited && token.expires_at_ms.is_none() {
+                        return Err(EditError::Invalid(format!(
+                            "the token {name} expires: give its successor a ttl, too"
+                        )));
+                    }
                     old.expires_at_ms = Some(old.expires_at_ms.map_or(end_ms, |ms| ms.min(end_ms)));
                 }
                 user.tokens.push(token.clone());

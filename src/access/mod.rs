@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_raft::command::access::{SecretHash, User, Users};
+use steadfast_raft::command::access::{SecretHash, User, UserToken, Users};
 use steadfast_raft::node::Node;
 use steadfast_raft::node::access::Caller;
 use steadfast_raft::node::api::Refusal;
@@ -116,11 +116,16 @@ impl Gate {
         };
         // Tokens cannot be guessed, so a right one never waits for what others at its address got wrong.
         let hash = secret::hash_token(secret);
-        if let Some((user, token)) = token_owner(&users, &hash, node.wall_ms())
-            && name.is_none_or(|name| name == user.as_bytes())
+        if let Some((owner, user, token)) = find_token(&users, &hash)
+            && name.is_none_or(|name| name == owner.as_bytes())
         {
-            let actor = Actor { user: Some(user.clone()), token: Some(token.clone()), source };
-            return Ok(self.admit(node, actor, hash));
+            let actor =
+                Actor { user: Some(owner.clone()), token: Some(token.name.clone()), source };
+            if user.accepts(&hash, node.wall_ms()) {
+                return Ok(self.admit(node, actor, hash));
+            }
+            self.audit.refused(&actor, "auth", "AUTH");
+            return Err(LoginError::Wrong);
         }
         let known = name.and_then(|name| users.users.get_key_value(str::from_utf8(name).ok()?));
         // A name that nobody has stays out of the log: it may be a password in the wrong place.
@@ -175,14 +180,12 @@ impl Gate {
     }
 }
 
-/// Returns the user that a token logs in, and the token's name.
-fn token_owner<'a>(
+/// Finds a token, valid or not, with its user's name and that user.
+fn find_token<'a>(
     users: &'a Users,
     hash: &SecretHash,
-    now_ms: u64,
-) -> Option<(&'a String, &'a String)> {
-    users.users.iter().filter(|(_, user)| user.is_enabled).find_map(|(name, user)| {
-        let token = user.tokens.iter().find(|it| it.hash == *hash && it.is_valid(now_ms))?;
-        Some((name, &token.name))
+) -> Option<(&'a String, &'a User, &'a UserToken)> {
+    users.users.iter().find_map(|(name, user)| {
+        Some((name, user, user.tokens.iter().find(|it| it.hash == *hash)?))
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use steadfast_raft::command::access::{Grant, UserToken};
+use steadfast_raft::command::access::Grant;
 use steadfast_raft::data::access::Need;
 use steadfast_raft::transport::token::Token;
 use tokio::time::{Instant, advance};
@@ -119,6 +119,11 @@ fn a_replaced_token_lasts_for_the_overlap() {
         advance(Duration::from_secs(5)).await;
         assert!(!old.is_valid() && new.is_valid());
         assert_eq!(log_in(None, "writer").await.err(), Some(LoginError::Wrong));
+        assert_eq!(
+            gate.audit.recent()[0].actor.token.as_deref(),
+            Some("main"),
+            "who was left behind"
+        );
         edit(&gate, &node, &Edit::RevokeToken { user: "writer", token: "main" }).await.unwrap();
         assert!(!new.is_valid());
     });

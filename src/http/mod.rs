@@ -118,6 +118,7 @@ impl App {
             Ok(handled) => handled.unwrap_or_else(|problem| problem::response(&problem)),
             Err(_) => panicked(&method),
         };
+        auth::offer_passwords(&self.node, &mut response);
         let took = started.elapsed();
         if ABOUT_KEYS.contains(&label) {
             response.headers_mut().insert(SERVER_TIMING, timing(took));

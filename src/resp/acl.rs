@@ -60,10 +60,10 @@ pub(super) async fn answer(
         }
         (b"DRYRUN", [name, command @ ..]) if !command.is_empty() => dry_run(port, name, command)?,
         (b"SETUSER", [name, rules @ ..]) => {
-            set_user(port, name, rules).await.unwrap_or_else(|it| failure(port, &it))
+            set_user(port, login, name, rules).await.unwrap_or_else(|it| failure(port, &it))
         }
         (b"DELUSER", [_, ..]) => {
-            delete_users(port, words).await.unwrap_or_else(|it| failure(port, &it))
+            delete_users(port, login, words).await.unwrap_or_else(|it| failure(port, &it))
         }
         (b"LOG", [word]) if word.eq_ignore_ascii_case(b"RESET") => {
             port.gate.audit.forget_recent();
@@ -114,7 +114,12 @@ fn known(port: &Port) -> Result<Users, Failure> {
     Ok(users)
 }
 
-async fn set_user(port: &Port, name: &[u8], rules: &[Bytes]) -> Result<Output, EditError> {
+async fn set_user(
+    port: &Port,
+    login: &Login,
+    name: &[u8],
+    rules: &[Bytes],
+) -> Result<Output, EditError> {
     // By its place, not by its text: it may be a password that lacks its `>`.
     let parsed = rules.iter().zip(1..).map(|(rule, place)| {
         parse(rule).map_err(|why| {
@@ -123,16 +128,16 @@ async fn set_user(port: &Port, name: &[u8], rules: &[Bytes]) -> Result<Output, E
     });
     let (name, edits) = (&*String::from_utf8_lossy(name), parsed.collect::<Result<_, _>>()?);
     let edit = Edit::SetUser { name, starts_enabled: false, edits };
-    port.gate.edit(&port.node, &edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await?;
+    port.gate.edit(&login.node, &edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await?;
     Ok(Output::Done)
 }
 
-async fn delete_users(port: &Port, names: &[Bytes]) -> Result<Output, EditError> {
+async fn delete_users(port: &Port, login: &Login, names: &[Bytes]) -> Result<Output, EditError> {
     let mut deleted = 0;
     for name in names {
         let (name, deadline) =
             (String::from_utf8_lossy(name), Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
-        match port.gate.edit(&port.node, &Edit::DeleteUser(&name), deadline).await {
+        match port.gate.edit(&login.node, &Edit::DeleteUser(&name), deadline).await {
             Ok(_) => deleted += 1,
             Err(EditError::NotFound(..)) => {}
             Err(error) if deleted == 0 => return Err(error),
@@ -190,8 +195,10 @@ fn parse(rule: &Bytes) -> Result<UserEdit, EditError> {
         "allchannels" => channels("*"),
         "allcommands" => commands("+@all"),
         "nocommands" => commands("-@all"),
-        "resetkeys" => Ok(own(|it| (it.read, it.write, it.watch) = Default::default())),
-        "resetchannels" => Ok(own(|it| it.channels.clear())),
+        "resetkeys" => {
+            Ok(own(|it| (it.is_admin, it.read, it.write, it.watch) = Default::default()))
+        }
+        "resetchannels" => Ok(own(|it| (it.is_admin, it.channels) = Default::default())),
         "clearselectors" => Ok(UserEdit::Roles(BTreeSet::new())),
         // What RESTORE is given is always checked.
         "sanitize-payload" | "skip-sanitize-payload" => Ok(own(|_| {})),
@@ -372,7 +379,9 @@ mod tests {
         ] {
             assert!(parse(&Bytes::from(rule)).is_err(), "{rule}");
         }
-        assert!(!grant_of("+@admin -flushall".split(' ')).is_admin);
+        for less in ["-flushall", "resetkeys", "resetchannels"] {
+            assert!(!grant_of(["+@admin", less].into_iter()).is_admin, "{less}");
+        }
         assert!(!grant_of("~* &* +@all".split(' ')).is_admin);
     }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use steadfast_raft::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::capacity::{Held, SMALL_BYTES};
 use super::clients::{Client, Gone};
@@ -96,18 +96,27 @@ where
         if session.has_quit() {
             return wire.send(0).await;
         }
+        let deadline = session.login_deadline();
         if !wire.answers.is_empty() {
-            wire.send(0).await?;
+            before(deadline, wire.send(0)).await?;
         } else if was_silent {
             // Only then: more may have come than is carried out at once.
             let told = session.tell(wire);
             wire.held.receive(parser.holds()).await?;
-            let read = wire.read(parser.lacks(), session.told(told));
-            match session.login_deadline() {
-                None => read.await?,
-                Some(deadline) => timeout_at(deadline, read).await.or(Err(Gone))??,
-            }
+            before(deadline, wire.read(parser.lacks(), session.told(told))).await?;
         }
+    }
+}
+
+/// Takes a step, unless the time to log in is over first.
+async fn before(
+    deadline: Option<Instant>,
+    step: impl Future<Output = Result<(), Gone>>,
+) -> Result<(), Gone> {
+    match deadline {
+        None => step.await,
+        Some(deadline) if deadline <= Instant::now() => Err(Gone),
+        Some(deadline) => timeout_at(deadline, Box::pin(step)).await.or(Err(Gone))?,
     }
 }
 

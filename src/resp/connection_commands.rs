@@ -50,6 +50,12 @@ impl ConnectionCommand {
         self.words.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
     }
 
+    /// Whether it has subcommands that differ in who may run them, and this is none of them.
+    pub(super) fn lacks_subcommand(&self, word: &[u8]) -> bool {
+        self.access.only.is_some()
+            && !self.subcommands().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+    }
+
     /// Returns what it asks of its caller with this first word; with an empty one, what it asks at least.
     pub(super) fn permission(&self, first: &[u8]) -> Permission {
         let is_listed =

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
-use steadfast_raft::data::pattern::matches;
+use steadfast_raft::data::pattern::{literal_prefix, matches};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Consistency, Listed, RequestError, Scan};
@@ -24,11 +24,6 @@ pub(super) struct Found {
     pub(super) keys: Vec<Output>,
     /// The last key looked at; `None`: there are no more.
     pub(super) upto: Option<Bytes>,
-}
-
-/// Returns what all names begin with that match a pattern.
-pub(super) fn literal_prefix(pattern: &[u8]) -> &[u8] {
-    pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }
 
 /// Lists keys behind `after` that match a pattern, and hold something of a type.

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use steadfast_raft::command::access::Rights;
 use steadfast_raft::data::access::{Denied, Need, Permission};
+use steadfast_raft::data::pattern::literal_prefix;
 use steadfast_raft::data::{Keys, OPERATIONS, Operation};
 
 use super::connection_commands::{CONNECTION_COMMANDS, ConnectionCommand};
-use super::keys::literal_prefix;
 
 /// Returns those of all commands.
 pub(super) fn all() -> impl Iterator<Item = Permission> {
@@ -50,9 +50,11 @@ pub(super) fn check(rights: &Rights, command: &[Bytes]) -> Result<(), Denied> {
 
 /// Returns what the audit log says of a command, if it is a change by an administrator.
 pub(super) fn audited(command: &[Bytes]) -> Option<(String, String)> {
-    const CHANGES: [&str; 9] = [
+    const CHANGES: [&str; 11] = [
         "ACL SETUSER",
         "ACL DELUSER",
+        "ACL LOG RESET",
+        "SCRIPT FLUSH",
         "CONFIG SET",
         "CLIENT KILL",
         "FLUSHALL",

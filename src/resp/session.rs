@@ -111,12 +111,26 @@ impl Session {
         self.login_deadline
     }
 
+    fn log_out_if_revoked(&mut self) {
+        if !self.is_stranger() && !self.login.is_valid() {
+            self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
+            self.spoil();
+        }
+    }
+
     /// Checks a command against the rights that the client has now.
     fn permit(&self, words: &[Bytes]) -> Result<(), Failure> {
-        if !self.is_stranger() {
-            self.login.node.permit(|rights| permissions::check(rights, words))?;
+        if self.is_stranger() {
+            return Ok(());
         }
-        Ok(())
+        let is_known = self.login.node.permit(|rights| {
+            match (ConnectionCommand::named(&words[0]), words.get(1)) {
+                // Libraries try what newer servers have: that is nothing for the audit log.
+                (Some(own), Some(word)) if own.lacks_subcommand(word) => Ok(false),
+                _ => permissions::check(rights, words).map(|()| true),
+            }
+        })?;
+        if is_known == Some(false) { Err("ERR unknown subcommand".into()) } else { Ok(()) }
     }
 
     /// Whether commands are carried out as they come: the client has logged in, and puts no transaction together.
@@ -158,22 +172,12 @@ impl Session {
         requests: Vec<Request>,
         wire: &mut Wire<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), Gone> {
-        if !self.is_stranger() && !self.login.is_valid() {
-            self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
-            self.spoil();
-        }
+        self.log_out_if_revoked();
         let mut pipeline = Pipeline::default();
         for request in requests {
             let asked = match request {
                 Request::Command(words) => self.sort(words),
-                Request::TooLarge => {
-                    self.spoil();
-                    let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
-                    let why = format!(
-                        "ERR the command is too long: a word has at most {bytes} bytes, and all have {in_all}"
-                    );
-                    Dispatch::Refused(Failure(why.into()))
-                }
+                Request::TooLarge => self.too_large(),
             };
             match asked {
                 Dispatch::Together(call) => pipeline.call(call),
@@ -193,6 +197,12 @@ impl Session {
                 Dispatch::Own(words) => {
                     // What a connection says of itself comes after what it was asked before.
                     self.finish(&mut pipeline, wire).await?;
+                    // Again: the client decides how long that takes.
+                    if let Err(why) = self.permit(&words) {
+                        self.spoil();
+                        pipeline.answered(why.into());
+                        continue;
+                    }
                     if let Some(change) = Change::asked(&words).filter(|_| self.is_free()) {
                         let (names, protocol) = (&words[1..], self.protocol);
                         let changed = self.subscriptions.change(change, names, protocol, wire);
@@ -242,6 +252,15 @@ impl Session {
         }
         pipeline.tell(&mut wire.answers, self.protocol);
         Ok(())
+    }
+
+    fn too_large(&mut self) -> Dispatch {
+        self.spoil();
+        let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
+        let why = format!(
+            "ERR the command is too long: a word has at most {bytes} bytes, and all have {in_all}"
+        );
+        Dispatch::Refused(Failure(why.into()))
     }
 
     /// Decides how a command is carried out.
@@ -671,6 +690,7 @@ fn is_for_later(words: &[Bytes]) -> bool {
             | (b"ECHO" | b"SELECT", 1)
             | (b"PUBLISH" | b"SPUBLISH" | b"WAIT", 2)
             | (b"COMMAND" | b"INFO", _)
+            | (b"ACL" | b"FUNCTION", 1..)
             | (b"CLIENT" | b"CONFIG" | b"LATENCY" | b"PUBSUB" | b"SCRIPT" | b"SLOWLOG", 1..)
     )
 }

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
-use steadfast_raft::data::access::Need;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::channels::{Delivery, Interest, Message, Subscriber};
 use tokio::io::AsyncWrite;
@@ -209,7 +208,7 @@ pub(super) async fn publish(
 /// Answers `PUBSUB`, as if only the channels of the caller were there.
 pub(super) async fn survey(node: &Node, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
     let rights = node.rights()?;
-    let is_own = |name: &Bytes| rights.as_ref().is_none_or(|it| it.covers(Need::Channel, name));
+    let is_own = |name: &Bytes| rights.as_ref().is_none_or(|it| it.may_receive(name, b""));
     let (interest, asks_counts) = match (what.to_ascii_uppercase().as_slice(), words) {
         (b"NUMPAT", []) => {
             return Ok(count(

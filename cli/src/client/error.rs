@@ -148,6 +148,9 @@ impl ClientError {
                 "--cert FILE, or STEADFAST_CERT: a certificate for clients that the nodes believe, with its key"
                     .to_owned()
             }
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains("for name")) => {
+                "--endpoint with one of the names that the node's certificate has".to_owned()
+            }
             Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(NO_BELIEF)) => {
                 "--ca FILE, or STEADFAST_CA: the CA that signs the certificates of the nodes".to_owned()
             }

@@ -26,7 +26,7 @@ const TYPED: &[(&str, &str)] = &[
         "no-leader",
         "steadfast cluster status: a majority of the shard's nodes must be up and reach each other",
     ),
-    ("name-in-use", "steadfast user list; a token is replaced with --overlap 1h"),
+    ("name-in-use", "steadfast user list shows who has which roles and tokens"),
     ("no-such-name", "steadfast user list, or steadfast role list"),
     ("no-such-route", "steadfast version: does the node run an older one than this program?"),
     ("no-such-shard", "steadfast shard list"),

@@ -171,7 +171,7 @@ impl User {
                 let password = password_file.as_deref().map(password).transpose();
                 let password = password.map_err(|why| CommandError::Usage {
                     // Without the file's name: it may be the password itself.
-                    what: format!("the password's file cannot be used: {why}"),
+                    what: format!("the password cannot be read: {why}"),
                     advice: "--password-file with a file of one line, or with - to type it"
                         .to_owned(),
                 })?;
@@ -203,7 +203,11 @@ impl Token {
 /// Reads a password. It is never an argument, which other users of the machine could see.
 fn password(file: &Path) -> io::Result<String> {
     let source: Box<dyn Read> = match file.to_str() {
-        Some("-") if io::stdin().is_terminal() => return rpassword::prompt_password("password: "),
+        Some("-") if io::stdin().is_terminal() => {
+            let typed = rpassword::prompt_password("password: ")?;
+            let is_same = typed == rpassword::prompt_password("again: ")?;
+            return if is_same { Ok(typed) } else { Err(io::Error::other("the two differ")) };
+        }
         Some("-") => Box::new(io::stdin()),
         _ => Box::new(std::fs::File::open(file)?),
     };

@@ -79,6 +79,8 @@ impl Permission {
     pub const PUBLISH: Self = Self::new("PUBLISH", "pubsub", Need::Channel);
     /// Subscribing.
     pub const SUBSCRIBE: Self = Self::new("SUBSCRIBE", "pubsub", Need::Channel);
+    /// Following changes.
+    pub const WATCH: Self = Self::new("WATCH", "watch", Need::Watch);
 
     /// Declares one.
     pub const fn new(name: &'static str, group: &'static str, need: Need) -> Self {
@@ -248,9 +250,10 @@ impl Rights {
     }
 }
 
-/// Whether a channel, or a pattern such as `__key*__:*`, is for keyspace notifications.
+/// Whether a channel, or the start of a pattern such as `__key*__:*`, is for keyspace notifications.
 fn is_notification(channel: &[u8]) -> bool {
-    channel.starts_with(b"__key")
+    let is_of = |mark: &&[u8]| channel.starts_with(mark) || mark.starts_with(channel);
+    channel.starts_with(b"__key") && [KEYSPACE, KEYEVENT].iter().any(is_of)
 }
 
 #[cfg(test)]

@@ -1,5 +1,10 @@
 //! Patterns of names, as `KEYS` and `SCAN` have them.
 
+/// Returns what all names begin with that match a pattern.
+pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
+}
+
 /// Whether a text matches a pattern of `*`, `?`, `[a-c]`, `[^a]` and `\`.
 pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // Where the last `*` was, and up to where of the text it has been tried.

@@ -17,7 +17,7 @@ use super::{Inner, Node};
 use crate::command::Command;
 use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published};
-use crate::data::access::Denied;
+use crate::data::access::{Denied, Need};
 use crate::data::key::delete::DELPREFIX;
 use crate::data::key::exists::{DBSIZE, RANDOMKEY};
 use crate::data::key::sort;
@@ -236,7 +236,7 @@ impl Node {
         Ok(shards)
     }
 
-    /// Has one shard carry out an operation that names no keys.
+    /// Has one shard carry out an operation that names no keys, and so needs rights on all.
     async fn run_at(
         &self,
         shard: ShardId,
@@ -244,6 +244,10 @@ impl Node {
         words: Vec<Bytes>,
         deadline: Instant,
     ) -> Result<Output, RequestError> {
+        let need = if operation.writes() { Need::Write } else { Need::Read };
+        self.permit(
+            |it| if it.covers(need, b"") { Ok(()) } else { Err(Denied::Key(operation.name)) },
+        )?;
         let (operation, _) =
             data::Operation::named(operation.name.as_bytes()).expect("it is listed");
         let command = batch(Vec::new(), vec![Call { operation, words }], None);

@@ -4,21 +4,24 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use steadfast_cli::api::problem::{Problem, Retry};
 use steadfast_raft::data::access::{Need, Permission};
+use steadfast_raft::limits;
+use steadfast_raft::node::Node;
 use subtle::ConstantTimeEq;
+use tokio::time::Instant;
 
 use super::connection::Asker;
 use super::problem::{forbidden, refused, unavailable};
 use super::routes::{Handled, Route};
-use super::{App, mutates, outcome};
+use super::{App, body, mutates, outcome};
 use crate::access::audit::Actor;
-use crate::access::{self, Login, LoginError};
+use crate::access::{self, DEFAULT_USER, Login, LoginError};
 use crate::tls::Tls;
 
 /// The header that last logged in on a connection, so that it is checked once. A proxy may send another each time.
@@ -94,8 +97,11 @@ fn credentials(header: &[u8]) -> Option<(Option<Vec<u8>>, Vec<u8>)> {
         .decode(rest.trim_ascii())
         .ok()
         .filter(|_| scheme.eq_ignore_ascii_case(b"Basic"))?;
-    let (name, secret) = pair.split_at(pair.iter().position(|byte| *byte == b':')?);
-    Some((Some(name.to_vec()), secret[1..].to_vec()))
+    // Some clients send Latin-1.
+    let pair = String::from_utf8(pair)
+        .unwrap_or_else(|it| it.as_bytes().iter().copied().map(char::from).collect());
+    let (name, secret) = pair.split_once(':')?;
+    Some((Some(name.into()), secret.into()))
 }
 
 fn unauthorized(detail: &str) -> Box<Problem> {
@@ -105,20 +111,39 @@ fn unauthorized(detail: &str) -> Box<Problem> {
     refused(401, "unauthorized", "Not without a login", detail, hint)
 }
 
+/// Says in a 401 that passwords are taken, once there are users: some clients send theirs only then.
+pub(super) fn offer_passwords(node: &Node, response: &mut Response) {
+    if response.status() == StatusCode::UNAUTHORIZED
+        && node.users().is_ok_and(|it| !it.users.is_empty())
+    {
+        let basic = HeaderValue::from_static("Basic realm=\"steadfast\", charset=\"UTF-8\"");
+        response.headers_mut().append(WWW_AUTHENTICATE, basic);
+    }
+}
+
 /// Answers a route that is for administrators, and notes changes in the audit log.
 pub(super) async fn administer(
     app: &App,
     asker: &Asker,
     login: &Login,
     route: &Route,
-    request: Request,
+    mut request: Request,
 ) -> Handled {
     let permission = Permission::new(route.name, "admin", Need::Admin);
-    if login.node.permit(|rights| rights.check(&permission, [])).is_err() {
-        return Err(forbidden(format!("{} {} is for administrators", route.method, route.path)));
-    }
+    let permit = || match login.node.permit(|rights| rights.check(&permission, [])) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(forbidden(format!("{} {} is for administrators", route.method, route.path))),
+    };
+    permit()?;
     if !mutates(request.method()) {
         return route.answer(app, asker, request).await;
+    }
+    if login.actor.user.as_deref() != Some(DEFAULT_USER) {
+        // A client may hold its body back until it is no administrator any more.
+        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+        let sent = std::mem::take(request.body_mut());
+        *request.body_mut() = body::read(sent, limits::VALUE_BYTES_MAX, deadline).await?.into();
+        permit()?;
     }
     let target = request.uri().path_and_query().map_or("", |target| target.as_str());
     let mut change = app.gate.audit.change(&login.actor, format!("{} {target}", route.method));

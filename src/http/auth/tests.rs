@@ -1,12 +1,11 @@
 //! Who may ask which route, and what they see.
 
-use axum::http::HeaderValue;
 use http_body_util::BodyExt;
 use serde_json::Value;
 use tokio::sync::watch;
 
 use super::*;
-use crate::access::edit::UserEdit;
+use crate::access::edit::{Edit, UserEdit};
 use crate::access::tests::{CALLERS, allowed, check_table, edit, set_user, with_users};
 use crate::http::routes::ROUTES;
 use crate::http::{Capacity, Draining};
@@ -117,7 +116,28 @@ fn lists_exports_and_conditions_show_no_foreign_key() {
         }
         let disabled = set_user("reader", UserEdit::Enable(false));
         edit(&connection.app.gate, &connection.app.node, &disabled).await.unwrap();
-        assert_eq!(connection.begin(Some("reader"), "GET /v1/version", "").await.status(), 401);
+        let refused = connection.begin(Some("reader"), "GET /v1/version", "").await;
+        assert_eq!(refused.status(), 401);
+        assert_eq!(
+            refused.headers().get_all(WWW_AUTHENTICATE).iter().count(),
+            2,
+            "Bearer and Basic"
+        );
+        let mistyped =
+            connection.begin(Some("admin"), "POST /v1/users/raeder", r#"{"enabled": false}"#);
+        assert_eq!(mistyped.await.status(), 404);
+    });
+}
+
+#[test]
+fn an_admin_deleted_before_its_body_comes_changes_nothing() {
+    with_connection(1, async |Connection { app, asker }| {
+        let late = app.clone();
+        let body = axum::body::Body::from_stream(futures_util::stream::once(async move {
+            edit(&late.gate, &late.node, &Edit::DeleteUser("admin")).await.map(|_| "{}")
+        }));
+        let request = Request::post("/v1/placement/pause").header(AUTHORIZATION, "Bearer admin");
+        assert_eq!(Box::pin(app.answer(request.body(body).unwrap(), asker)).await.status(), 403);
     });
 }
 
@@ -128,6 +148,7 @@ fn credentials_are_a_bearer_token_or_a_basic_pair() {
     }
     let header = format!("basic {}", STANDARD.encode("ada:a:b"));
     assert_eq!(credentials(header.as_bytes()), Some((Some(b"ada".to_vec()), b"a:b".to_vec())));
+    assert_eq!(credentials(b"Basic YTrk"), Some((Some(b"a".to_vec()), "\u{e4}".into())));
     for header in ["Digest YTpi", "Basic YWI=", "Basic !", "abc", "Bearer", " ", ""] {
         assert_eq!(credentials(header.as_bytes()), None, "{header}");
     }

@@ -94,6 +94,7 @@ pub(in crate::http) fn create_token<'a>(
         let [user, name] = names(&request);
         let (asked, deadline): (TokenRequest, _) =
             setting::read(app, request, TOKEN_EXAMPLE).await?;
+        let detail = serde_json::json!(asked).to_string();
         let ms = |text: Option<String>| text.map(|it| kv::ttl(&it).map(|ttl| ttl.0)).transpose();
         let expires_at_ms = ms(asked.ttl)?.map(|ttl_ms| app.node.wall_ms() + ttl_ms);
         let secret = secret::new_token();
@@ -104,7 +105,7 @@ pub(in crate::http) fn create_token<'a>(
             deadline,
         )
         .await?;
-        Ok(json(StatusCode::CREATED, &NewToken { token: secret }))
+        Ok(audited(json(StatusCode::CREATED, &NewToken { token: secret }), detail))
     })
 }
 

@@ -121,6 +121,7 @@ fn scans_scripts_and_transactions_show_no_foreign_key() {
             writer.ask("EVAL \"return redis.call('MGET', 'app:1', 'z:1')\" 0").await,
             "*2 $1 x $1 z"
         );
+        assert_eq!(writer.ask("CLIENT NOSUCH").await, "-ERR unknown subcommand");
         assert!(admin.ask("ACL LOG 1").await.contains("channel $7 context"));
     });
 }
@@ -158,5 +159,35 @@ fn a_stranger_that_never_logs_in_is_disconnected() {
         assert_eq!(Client::connect(&port).rest().await, "");
         assert_eq!(began.elapsed().as_secs(), 30);
         assert_eq!(user.ask("ACL WHOAMI").await, "$6 reader");
+    });
+}
+
+#[test]
+fn an_admin_deleted_in_its_pipeline_changes_nothing() {
+    with_locked_port(1, async |port| {
+        let (mut root, mut admin) =
+            tokio::join!(Client::logged_in(&port, TOKEN), Client::logged_in(&port, "admin"));
+        root.ask("SETRANGE large 900000 x").await;
+        admin.send("GET large\r\nFLUSHALL\r\n").await;
+        admin.takes(b"$900001").await;
+        assert_eq!(root.ask("ACL DELUSER admin").await, ":1");
+        assert!(admin.last("").await.contains("-NOPERM"));
+        assert_eq!(root.ask("DBSIZE").await, ":1");
+    });
+}
+
+#[test]
+fn notifications_name_no_foreign_key() {
+    with_locked_port(1, async |port| {
+        let (mut admin, mut writer) =
+            tokio::join!(Client::logged_in(&port, TOKEN), Client::logged_in(&port, "writer"));
+        admin.ask("ACL SETUSER writer &* +@pubsub\r\nCONFIG SET notify-keyspace-events KEA").await;
+        let mut listener = Client::logged_in(&port, TOKEN).await;
+        listener.ask("HELLO 3\r\nSUBSCRIBE __keyspace@0__:secret").await;
+        let tried = writer.ask("PUBSUB CHANNELS\r\nPUBLISH __keyevent@0__:del app:1").await;
+        assert!(tried.starts_with("*0 -NOPERM"), "{tried}");
+        writer.ask("HELLO 3\r\nPSUBSCRIBE *").await;
+        admin.ask("SET secret v\r\nSET app:k v").await;
+        writer.takes(b">4\r\n$8\r\npmessage\r\n$1\r\n*\r\n$20\r\n__keyspace@0__:app:k").await;
     });
 }
