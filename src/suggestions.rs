@@ -24,7 +24,6 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["lock", "elect"], "put KEY OWNER --if-absent --ttl 30s"),
     (&["rm", "delete", "remove", "unset", "unlink"], "del KEY"),
     (&["read", "cat", "kv"], "get KEY"),
-    (&["watch"], "get KEY --if-changed ETAG"),
     (&["ls", "scan"], "list PREFIX"),
     (&["mset", "mput"], "batch @FILE"),
     (&["inc", "increment", "incrby"], "incr KEY"),
@@ -153,7 +152,6 @@ mod tests {
         check("steadfast endpoint health", "steadfast cluster status");
         check("steadfast -q kv put k v", "steadfast put KEY VALUE");
         check("steadfast kv get k", "steadfast get KEY");
-        check("steadfast watch k", "steadfast get KEY --if-changed ETAG");
         check("steadfast lock k", "steadfast put KEY OWNER --if-absent --ttl 30s");
         check("steadfast snapshot save f", "steadfast export -f FILE");
         check("steadfast cluster nodes", "steadfast cluster status");

@@ -76,6 +76,10 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let page = client.list(&listing, None).await?;
     println!("{} keys, and more: {}", page.items.len(), page.cursor.is_some());
 
+    let mut watch = client.watch(b"every/", None).await?;
+    client.put(b"every/watched", "1".into(), None, &Condition::Always).await?;
+    println!("{:?}", watch.next().await?.key);
+
     let (mut export, mut lines) = (client.export(b"every/", None).await?, Vec::new());
     while let Some(piece) = export.next().await? {
         lines.extend_from_slice(&piece);

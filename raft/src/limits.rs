@@ -108,6 +108,31 @@ pub const LEASE_MS_MAX: u64 = 3_600_000;
 /// Longest wait for a key to change.
 pub const KEY_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// Most bytes of recent events that a node keeps for watches. Each shard of the cluster gets an equal part.
+pub const HISTORY_BYTES_MAX: usize = 32 << 20;
+/// Most events that are stored, and dropped, together.
+pub const HISTORY_CHUNK_EVENTS_MAX: usize = 32;
+/// Bytes of events after which one read of a history stops, whether they match or not.
+pub const HISTORY_PAGE_BYTES: usize = 32 << 10;
+/// Longest time that another node's read of a history waits for events.
+pub const HISTORY_POLL_MAX: Duration = Duration::from_millis(250);
+/// How long a node may take to answer such a read before the next replica is asked.
+pub const HISTORY_ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Most pages of old events that the watches of a node fetch from other nodes at once.
+pub const WATCH_BACKFILLS_MAX: usize = 16;
+/// Shortest time between two wake-ups of a watch: under load it reads many entries at once.
+pub const WATCH_WAKE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// Time without events after which a watch reports its position.
+pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause before the replicas of a shard are asked again, when none has answered.
+pub const WATCH_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a replica or a mirror may be out of touch and still serve watches.
+pub const WATCH_STALENESS_MAX: Duration = Duration::from_secs(5);
+/// Most event streams over HTTP at a node: each has a connection, and other requests must find one.
+pub const EVENT_STREAMS_MAX: usize = 1_024;
+/// Bytes after which a chunk of such a stream ends.
+pub const EVENT_CHUNK_BYTES: usize = 16 << 10;
+
 /// Largest frame between nodes, header included.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 /// Most bytes of entries in one AppendEntries request, unless a single entry is larger.

@@ -14,6 +14,8 @@ use super::problem::refused;
 /// A parameter that some route knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
+    /// Where a watch resumes.
+    After,
     /// What keys are ranked by.
     By,
     /// What a read promises.
@@ -71,6 +73,7 @@ pub(super) struct Query<'a>(Vec<(Name, Cow<'a, str>)>);
 impl Name {
     pub(super) fn as_str(self) -> &'static str {
         match self {
+            Self::After => "after",
             Self::By => "by",
             Self::Consistency => "consistency",
             Self::Cursor => "cursor",

@@ -22,6 +22,7 @@
 //!   redis        clients that speak the Redis protocol
 //!   queues       jobs that workers wait for
 //!   channels     publish and subscribe
+//!   events       event streams over HTTP
 //!   client       the Rust client: routing, and its examples
 //!   commands     what people type, also while a node stands still
 //!   documents    every command that the documents show
@@ -52,6 +53,7 @@ mod data;
 mod dev;
 mod directories;
 mod documents;
+mod events;
 mod founding;
 mod harness;
 mod http;

@@ -22,6 +22,7 @@ pub mod schema;
 pub mod slot;
 pub mod ttl;
 pub mod txn;
+pub mod watch;
 
 use std::time::Duration;
 

@@ -67,7 +67,7 @@ impl Op {
 }
 
 /// Returns bytes under one of the two names that they can have.
-fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
+pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match shown(bytes) {
         Shown::Text(text) => (Some(text), None),
         Shown::Base64(base64) => (None, Some(base64)),

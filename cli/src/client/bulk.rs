@@ -49,11 +49,16 @@ impl Client {
             consistency.push_parameters(&mut target);
         }
         let call = &Call::new(Method::GET, target);
-        let begin = |endpoint: String| async move { self.export_from(&endpoint, call).await };
+        let begin = |endpoint: String| async move { self.stream_from(&endpoint, call).await };
         self.in_turn(None, self.deadline(call), begin).await
     }
 
-    async fn export_from(&self, endpoint: &str, call: &Call) -> Result<Export, ClientError> {
+    /// Sends a call whose answer is read piece by piece.
+    pub(super) async fn stream_from(
+        &self,
+        endpoint: &str,
+        call: &Call,
+    ) -> Result<Export, ClientError> {
         let sending = self.request(endpoint, call, self.timeout).send();
         let silent = || silent(endpoint);
         let sent = timeout(self.patience(), sending).await.map_err(|_elapsed| silent())?;
@@ -70,7 +75,7 @@ impl Client {
         let body = body.map_err(broken)?;
         let answer = Answer { endpoint: endpoint.clone(), status, headers, body };
         answer.checked(false).and_then(|_success| {
-            let why = format!("answered {status} to an export");
+            let why = format!("answered {status} instead of a stream");
             Err(ClientError::Strange { endpoint, why, mutates: false })
         })
     }

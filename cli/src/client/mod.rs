@@ -54,6 +54,7 @@ mod route;
 pub mod tls;
 pub mod token;
 pub mod txn;
+pub mod watch;
 
 #[cfg(test)]
 mod tests;

@@ -98,6 +98,8 @@ pub enum Output {
     Transferred(TransferAnswer),
     /// A snapshot was made.
     Snapshotted(SnapshotAnswer),
+    /// The results were printed as they came.
+    Streamed,
     /// Versions.
     Version {
         /// Of this program.
@@ -133,6 +135,7 @@ impl Output {
             | Self::Shard(_)
             | Self::Transferred(_)
             | Self::Snapshotted(_)
+            | Self::Streamed
             | Self::Version { .. } => Exit::Done,
         }
     }
@@ -178,7 +181,8 @@ impl Output {
             | Self::Shard(_)
             | Self::Transferred(_)
             | Self::Snapshotted(_)
-            | Self::Version { .. } => None,
+            | Self::Streamed
+| Self::Version { .. } => None,
         }
     }
 
@@ -188,6 +192,7 @@ impl Output {
             // The lines were the result, and are out.
             Format::Json if matches!(self, Self::Data(Data::Exported { file: None, .. })) => Ok(()),
             Format::Json if matches!(self, Self::Stopped(Stopped { file: None, .. })) => Ok(()),
+            Format::Json if matches!(self, Self::Streamed) => Ok(()),
             Format::Json => writeln!(out, "{}", self.json()),
             Format::Raw => out.write_all(&self.raw()),
             Format::Table => self.write_table(style, out),
@@ -196,7 +201,9 @@ impl Output {
 
     fn write_table(&self, style: Style, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Read { read: Read { found: None, .. }, meta: false, .. } => Ok(()),
+            Self::Read { read: Read { found: None, .. }, meta: false, .. } | Self::Streamed => {
+                Ok(())
+            }
             Self::Read { read, meta: true, .. } => writeln!(out, "{}", tables::meta(read)),
             Self::Read { read: Read { found: Some(found), .. }, .. } if style.terminal => {
                 let text = visible::text(&found.value);
@@ -248,6 +255,7 @@ impl Output {
             Self::Stored { stored, .. } => stored.etag.clone().into_bytes(),
             Self::Deleted { deleted, .. } => deleted.existed.to_string().into_bytes(),
             Self::Data(data) => data.raw(),
+            Self::Streamed => Vec::new(),
             Self::Stopped(stopped) => stopped.raw(),
             Self::Membership(membership) => membership.raw(),
             Self::Founded { answer, .. } => answer.cluster.clone().into_bytes(),
@@ -294,6 +302,7 @@ impl Output {
                 object
             }
             Self::Data(data) => data.json(),
+            Self::Streamed => json!(null),
             Self::Stopped(stopped) => json!(stopped),
             Self::Membership(membership) => membership.json(),
             Self::Founded { answer, .. } => json!(answer),

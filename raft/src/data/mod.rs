@@ -501,7 +501,7 @@ fn write(call: &Call, edit: &mut Edit<'_>) -> Output {
         let (Run::Write(parse) | Run::Copy(parse)) = operation.run else {
             return Err("ERR this command does not write".into());
         };
-        parse(&mut Args::new(operation, &call.words))?(edit)
+        parse(&mut Args::new(operation, &call.words))?(edit.by(operation.name))
     };
     run().unwrap_or_else(Output::from)
 }

@@ -62,11 +62,11 @@ fn take(
             }
             Step::Put { key, value, ttl } => {
                 let deadline = ttl.map(|ttl| edit.deadline(ttl));
-                StepResult::Stored { created: !edit.put(key, value, deadline), deadline }
+                StepResult::Stored { created: !edit.by("SET").put(key, value, deadline), deadline }
             }
-            Step::Delete { key } => StepResult::Deleted { existed: edit.remove(key) },
+            Step::Delete { key } => StepResult::Deleted { existed: edit.by("DEL").remove(key) },
             Step::Increment(asked) => {
-                let counted = increment(edit, asked);
+                let counted = increment(edit.by("INCRBY"), asked);
                 StepResult::Counted(counted.map_err(|why| (at, Obstacle::Uncounted(why)))?)
             }
         });

@@ -13,6 +13,7 @@ use super::api::Route;
 use super::channels::{self, Channels};
 use super::directory::{self, Directory};
 use super::facts::PeerReports;
+use super::feed::Mirrors;
 use super::leaders::Leaders;
 use super::log_owners::LogOwners;
 use super::scripts::Scripts;
@@ -63,6 +64,7 @@ impl Node {
             samples: Arc::new(Mutex::new(Samples::default())),
             peer_reports: PeerReports::default(),
             channels: Channels::default(),
+            mirrors: Mirrors::default(),
             scripts: Scripts::default(),
             reads_wait: Arc::default(),
             leaders: Leaders::default(),

@@ -38,6 +38,7 @@ mod directory;
 mod dispatch;
 mod eviction;
 mod facts;
+pub mod feed;
 mod follow;
 mod forward;
 mod founding;
@@ -72,6 +73,7 @@ use self::api::{
 use self::channels::Channels;
 use self::directory::Directory;
 use self::facts::PeerReports;
+use self::feed::Mirrors;
 use self::leaders::Leaders;
 use self::lifecycle::WriterTask;
 use self::log_owners::LogOwners;
@@ -170,6 +172,7 @@ struct Inner {
     samples: Arc<Mutex<Samples>>,
     peer_reports: PeerReports,
     channels: Channels,
+    mirrors: Mirrors,
     scripts: Scripts,
     /// Told by the shards when reads wait for their confirmation.
     reads_wait: Arc<Notify>,

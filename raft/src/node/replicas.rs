@@ -265,6 +265,7 @@ impl Inner {
             pacer: self.pacer.clone(),
             turns: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
+            history_bytes_max: self.history_bytes_max(),
         };
         let shard = Shard::open(parts).await?;
         self.list(shard.clone());

@@ -15,6 +15,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use super::capacity::Capacity;
 use super::compaction::SnapshotQueue;
 use super::content::{Content, Membership};
+use super::history::{Cursor, History};
 use super::snapshot_data::SnapshotData;
 use super::snapshots::ShardSnapshots;
 use super::time::ShardTime;
@@ -49,6 +50,8 @@ pub struct Replica {
     thread: Thread,
     /// Who waits for keys to change.
     pub waits: KeyWaits,
+    /// Its recent events.
+    pub history: Arc<History>,
 }
 
 /// How far a replica has come, for those who wait.
@@ -66,12 +69,19 @@ pub struct Progress {
 
 impl Replica {
     /// Returns a replica of `group` that holds `content`.
-    pub fn new(group: GroupId, content: Content, thread: Thread, capacity: Capacity) -> Self {
+    pub fn new(
+        group: GroupId,
+        content: Content,
+        thread: Thread,
+        capacity: Capacity,
+        history_bytes_max: usize,
+    ) -> Self {
         let bytes = content.state.bytes();
         capacity.replace(0, bytes);
         Self {
             group,
             applied: watch::Sender::new(Progress::of(&content)),
+            history: Arc::new(History::new(Cursor::after(content.position), history_bytes_max)),
             content: RwLock::new(content),
             bytes: AtomicU64::new(bytes),
             capacity,
@@ -142,6 +152,7 @@ impl Replica {
         let before = std::mem::replace(&mut *self.write(), content);
         self.applied.send_replace(progress);
         self.waits.wake_all();
+        self.history.reset(progress.position);
         before
     }
 }
@@ -194,6 +205,7 @@ impl Machine {
             let Applied { replies, changes } =
                 applied.map_err(|error| self.replica.halt(error.to_string()))?;
             self.replica.waits.wake(&changes.keys);
+            self.replica.history.record(entry.log_id.index, &changes.events);
             self.replica.evicted.fetch_add(changes.evicted, Ordering::Relaxed);
             self.replica.expired.fetch_add(changes.expired, Ordering::Relaxed);
             if !changes.gone.is_empty() {
@@ -282,5 +294,20 @@ impl RaftSnapshotBuilder<Types> for Machine {
 impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_has_a_gap_where_a_snapshot_was_installed() {
+        let (group, capacity) = (GroupId::default(), Capacity::default());
+        let replica = Replica::new(group, Content::default(), Thread::Runtime, capacity, 1_000);
+        let position = Some(LogPosition { index: 9, ..LogPosition::default() });
+        replica.replace(Content { position, ..Content::default() });
+        replica.history.record(10, &[]);
+        assert_eq!(replica.history.read(Cursor::default(), b"").start, Cursor::after_entry(9));
     }
 }

@@ -36,6 +36,7 @@ pub mod content;
 pub mod counts;
 pub mod eviction;
 pub mod fetch;
+pub mod history;
 pub mod leadership;
 pub mod lease;
 pub mod log;
@@ -143,6 +144,8 @@ pub struct Parts {
     pub turns: SnapshotQueue,
     /// What the node's replicas hold, and may.
     pub capacity: Capacity,
+    /// Most bytes of recent events that the replica keeps.
+    pub history_bytes_max: usize,
 }
 
 /// A replica of one shard, and all that it takes to serve it. Cheap to clone; all clones are one.
@@ -209,7 +212,8 @@ impl Shard {
     pub async fn open(parts: Parts) -> Result<Self, ShardError> {
         let Parts { group, me, timers, log, snapshots, content, network, time, .. } = parts;
         let guard = RestartGuard::new(&log.state(), parts.promised);
-        let replica = Arc::new(Replica::new(group, content, snapshots.thread(), parts.capacity));
+        let (thread, history) = (snapshots.thread(), parts.history_bytes_max);
+        let replica = Arc::new(Replica::new(group, content, thread, parts.capacity, history));
         let machine = Machine {
             replica: Arc::clone(&replica),
             snapshots: snapshots.clone(),
@@ -263,8 +267,7 @@ impl Shard {
             }),
         };
         shard.own(runtime::spawn(propose_loop.run()));
-        let lease = Lease { shard: shard.clone(), wakefulness };
-        shard.own(runtime::spawn(lease.run(lease_asked)));
+        shard.own(runtime::spawn(Lease { shard: shard.clone(), wakefulness }.run(lease_asked)));
         shard.own(runtime::spawn(read_index::run(shard.clone(), index_asked)));
         shard.own(runtime::spawn(stale::run(shard.clone())));
         shard.own(runtime::spawn(guard.lift(shard.raft().clone())));

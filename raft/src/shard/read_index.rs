@@ -123,6 +123,12 @@ impl Shard {
         }
     }
 
+    /// Returns a committed index that covers all that any replica had applied before the call. `None`: no leader
+    /// confirms one now.
+    pub async fn confirmed_index(&self) -> Option<u64> {
+        Some(self.inner.indexes.ask().ok()?.answer().await.ok()??.index)
+    }
+
     async fn reached(&self, index: &ReadIndex, deadline: Instant) -> Result<(), ReadFailure> {
         let mut progress = self.progress();
         let reached = progress.wait_for(|progress| index.is_reached(progress));

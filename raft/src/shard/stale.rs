@@ -27,8 +27,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Shard;
+use super::history::History;
 use super::lookup::{Lookup, Query, ReadFailure};
 use crate::clock::Clock;
+use crate::limits;
 use crate::runtime::watch;
 use crate::types::Revision;
 
@@ -127,6 +129,12 @@ impl Shard {
         drop(timeout_at(deadline, self.inner.freshness.refreshed()).await);
         let answer = self.if_fresh(&look, max)?;
         answer.ok_or_else(|| ReadFailure::TooStale(self.inner.freshness.staleness()))
+    }
+
+    /// Returns the replica's recent events, unless it has halted or fallen behind its leader.
+    pub fn history(&self) -> Option<Arc<History>> {
+        let is_fresh = self.inner.freshness.staleness()? <= limits::WATCH_STALENESS_MAX;
+        (is_fresh && self.halted().is_none()).then(|| Arc::clone(&self.inner.replica.history))
     }
 
     /// Waits until the state here reflects so many mutations.

@@ -297,11 +297,13 @@ impl State {
         let mut edit = self.keyspace.edit(changes, Given::outside(0));
         match command {
             Command::Put { key, value, ttl, condition } => {
-                put::put(&mut edit, key, value, *ttl, *condition)
+                put::put(edit.by("SET"), key, value, *ttl, *condition)
             }
-            Command::Delete { key, condition } => key::delete::delete(&mut edit, key, *condition),
+            Command::Delete { key, condition } => {
+                key::delete::delete(edit.by("DEL"), key, *condition)
+            }
             Command::Increment { increment, condition } => {
-                increment::increment_if(&mut edit, increment, *condition)
+                increment::increment_if(edit.by("INCRBY"), increment, *condition)
             }
             Command::Transact(transaction) => transaction::transact(&mut edit, transaction),
             Command::Run(_) => unreachable!("each of its calls edits by itself"),

@@ -92,6 +92,8 @@ pub enum Kind {
     Listeners = 39,
     /// Let this group grow by so many bytes at most, or shrink. From a node that is half full, to the leader.
     Room = 40,
+    /// Recent events of this group, for watches.
+    History = 41,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
     /// Bootstrap: forget that claim.
@@ -102,7 +104,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -122,6 +124,7 @@ impl Kind {
         Self::Publish,
         Self::Listeners,
         Self::Room,
+        Self::History,
         Self::Claim,
         Self::Release,
         Self::Found,

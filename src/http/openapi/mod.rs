@@ -18,6 +18,7 @@ use steadfast_cli::api::problem::{CONTENT_TYPE, Problem};
 mod headers;
 mod parameters;
 
+use super::events::EVENT_STREAM;
 use super::metrics::Format;
 use super::problem::codes::CODES;
 use super::routes::{Answer, Body, ROUTES, Route};
@@ -144,7 +145,7 @@ fn refusal(status: u16, problem: &Value) -> Value {
 
 /// Returns what a route is about.
 fn tag(route: &Route) -> &'static str {
-    const KEYS: [&str; 8] = [
+    const KEYS: [&str; 9] = [
         "/v1/kv",
         "/v1/incr",
         "/v1/txn",
@@ -153,6 +154,7 @@ fn tag(route: &Route) -> &'static str {
         "/v1/batch",
         "/v1/export",
         "/v1/import",
+        "/v1/watch",
     ];
     const CLUSTER: [&str; 6] = [
         "/v1/cluster",
@@ -204,6 +206,12 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
             Answer::Bytes => Some(json!({ "application/octet-stream": bytes })),
             Answer::Text => Some(json!({ "text/plain": text })),
             Answer::Lines => Some(json!({ NDJSON: bytes })),
+            Answer::Events(schema) => {
+                // OpenAPI 3.1 has no keyword for the items of a stream.
+                let mut stream = text.clone();
+                stream["x-itemSchema"] = schema(&mut schemas.answers).to_value();
+                Some(json!({ NDJSON: stream, EVENT_STREAM: stream }))
+            }
             Answer::Metrics => Some(json!({
                 Format::Prometheus.content_type(): text,
                 Format::OpenMetrics.content_type(): text,

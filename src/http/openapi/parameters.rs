@@ -11,6 +11,8 @@ use steadfast_raft::limits;
 const PATH_KEY: &str = r"^(?!(.*/)?\.{0,2}(/|$))[\s\S]+$";
 /// Durations of up to 30 seconds.
 const TIMEOUT: &str = "^([1-9][0-9]{0,3}ms|[12][0-9]{4}ms|30000ms|([1-9]|[12][0-9]|30)s)$";
+/// The position of a watch.
+const POSITION: &str = "^[0-9a-f.-]+$";
 /// An ETag, or any.
 const ETAG: &str = r#"^(\*|"[0-9]{1,19}")$"#;
 /// Any ETags, as caches send them.
@@ -19,7 +21,7 @@ const ETAGS: &str = r#"^(\*|((W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)?)$"#;
 /// Returns all of them.
 pub(super) fn all() -> Value {
     let mut all = Map::new();
-    for some in [of_one(), of_missing(), of_many(), of_members()] {
+    for some in [of_one(), of_missing(), of_many(), of_events(), of_members()] {
         let Value::Object(some) = some else { unreachable!("all are written as objects") };
         all.extend(some);
     }
@@ -57,6 +59,14 @@ fn of_many() -> Value {
             "name": "values", "in": "query", "description": "Whether values are wanted, too.",
             "schema": { "type": "boolean" },
         },
+    })
+}
+
+/// Those that concern event streams.
+fn of_events() -> Value {
+    json!({
+        "after": query("after", POSITION, "The position of the last event that the client has."),
+        "last_event_id": condition("last-event-id", POSITION, "The same as `after`, which it overrides."),
     })
 }
 

@@ -14,6 +14,7 @@
 //!
 //! What an entry wrote is not removed by that same entry.
 
+use super::event::Effect;
 use super::uses::hash;
 use super::{Changes, Keyspace, counted_bytes};
 use crate::command::eviction::{Eviction, Order, Policy};
@@ -65,6 +66,7 @@ impl Keyspace {
 
     fn evict(&mut self, stored: &Stored, changes: &mut Changes) {
         changes.keys.push(stored.to_key());
+        changes.record_removal(stored, Effect::Evicted, Revision(self.applied.0 + 1));
         let removed = self.remove(stored.key());
         changes.free(removed);
     }

@@ -27,9 +27,11 @@ use super::tree::{ByDeadline, ByKey, Iter, Order, Tree};
 use super::{Failure, WRONG_TYPE};
 use crate::types::{Key, LogTime, Revision, TtlMs, Value};
 
+pub mod event;
 mod eviction;
 pub mod uses;
 
+use event::{Effect, Event, FIELD_EXPIRY};
 use uses::Uses;
 
 /// What a stored key is counted with besides the bytes of key and value: what says how long they
@@ -45,6 +47,8 @@ const LARGE: usize = 100_000;
 pub struct Changes {
     /// The keys that it changed. One may be there several times; what has merely expired is not.
     pub keys: Vec<Key>,
+    /// What it did to each key, in order, expiry included.
+    pub events: Vec<Event>,
     /// Large collections that are gone, and still to be freed.
     pub gone: Vec<Stored>,
     /// How many keys it removed because their deadline had passed.
@@ -193,7 +197,9 @@ impl Keyspace {
             match self.deadlines.first() {
                 Some(stored) if !stored.exists_at(self.now) => {
                     let stored = stored.clone();
-                    changes.free(self.remove(stored.key()));
+                    let removed = self.remove(stored.key()).expect("what has a deadline is stored");
+                    changes.record_removal(&removed, Effect::Expired, self.applied);
+                    changes.free(Some(removed));
                     changes.expired += 1;
                 }
                 Some(_) | None => break,
@@ -216,16 +222,21 @@ impl Keyspace {
                 self.update(&key, revision, |hash: &mut Hash| Ok(hash.take_ended(now, count_max)));
             let (count, fate) = ended.expect("only hashes have fields");
             count_max -= count;
-            if matches!(fate, Fate::Empty) {
+            let effect = if matches!(fate, Fate::Empty) {
                 self.remove(key.as_bytes());
                 changes.expired += 1;
-            }
+                Effect::Expired
+            } else {
+                Effect::UPDATED
+            };
+            let (operation, revision) = (FIELD_EXPIRY.into(), self.applied);
+            changes.events.push(Event { key, effect, operation, revision });
         }
     }
 
     /// Begins a mutation. Each key that it changes is added to `changes`.
     pub fn edit<'a>(&'a mut self, changes: &'a mut Changes, given: Given) -> Edit<'a> {
-        Edit { keyspace: self, changes, changed: false, given }
+        Edit { keyspace: self, changes, changed: false, given, operation: "" }
     }
 
     /// Returns what a read sees at `now`, the leader's time, which may be ahead of the log's.
@@ -347,9 +358,16 @@ pub struct Edit<'a> {
     changes: &'a mut Changes,
     changed: bool,
     given: Given,
+    operation: &'static str,
 }
 
 impl Edit<'_> {
+    /// Names the operation in the events of the changes that follow.
+    pub fn by(&mut self, operation: &'static str) -> &mut Self {
+        self.operation = operation;
+        self
+    }
+
     /// Returns the shard's time.
     pub fn now(&self) -> LogTime {
         self.keyspace.now
@@ -383,7 +401,7 @@ impl Edit<'_> {
     /// Makes a lease on a key that does not exist, and returns its revision.
     pub fn lease(&mut self, key: &Key, deadline: LogTime) -> Revision {
         let revision = self.note(key);
-        self.store(Stored::lease(key, revision, deadline));
+        self.store(key, Stored::lease(key, revision, deadline));
         revision
     }
 
@@ -446,7 +464,7 @@ impl Edit<'_> {
     /// Stores plain bytes. Returns whether the key existed.
     pub fn put(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
         let revision = self.note(key);
-        self.store(Stored::new(key, value, revision, deadline))
+        self.store(key, Stored::new(key, value, revision, deadline))
     }
 
     /// Stores anything. An empty collection is none, and leaves no key.
@@ -456,7 +474,7 @@ impl Edit<'_> {
             Content::Collection(collection) if collection.is_empty() => drop(self.remove(key)),
             Content::Collection(collection) => {
                 let revision = self.note(key);
-                self.store(Stored::collected(key, collection, revision, deadline));
+                self.store(key, Stored::collected(key, collection, revision, deadline));
             }
         }
     }
@@ -481,8 +499,15 @@ impl Edit<'_> {
         let (answer, fate) = self.keyspace.update(key, revision, update)?;
         match fate {
             Fate::Same => {}
-            Fate::Changed => drop(self.note(key)),
-            Fate::Empty => drop(self.remove(key)),
+            Fate::Changed => {
+                self.note(key);
+                self.record(key, Effect::UPDATED);
+            }
+            Fate::Empty => {
+                self.note(key);
+                self.keyspace.remove(key.as_bytes());
+                self.record(key, Effect::Emptied);
+            }
         }
         Ok(answer)
     }
@@ -495,6 +520,9 @@ impl Edit<'_> {
         self.note(key);
         let removed = self.keyspace.remove(key.as_bytes());
         self.changes.free(removed);
+        if existed {
+            self.record(key, Effect::Deleted);
+        }
         existed
     }
 
@@ -506,20 +534,37 @@ impl Edit<'_> {
         // A view costs nothing; the steps then copy the nodes that they change.
         let before = self.keyspace.clone();
         let (changes, changed) = (self.changes.keys.len(), self.changed);
+        let events = self.changes.events.len();
         let result = edit(self);
         if result.is_err() {
             *self.keyspace = before;
             self.changes.keys.truncate(changes);
+            self.changes.events.truncate(events);
             self.changed = changed;
         }
         result
     }
 
-    fn store(&mut self, stored: Stored) -> bool {
+    fn store(&mut self, key: &Key, stored: Stored) -> bool {
+        let (is_lease, deadline) = (stored.is_lease(), stored.deadline());
         let replaced = self.keyspace.store(stored);
         let existed = replaced.as_ref().is_some_and(|it| it.exists_at(self.now()));
+        // It may have expired and not been removed yet.
+        if let Some(expired) = replaced.as_ref().filter(|_| !existed) {
+            self.changes.record_removal(expired, Effect::Expired, self.keyspace.applied);
+        }
+        if !is_lease {
+            let before = replaced.as_ref().filter(|_| existed).and_then(Stored::deadline);
+            let new_deadline = deadline.is_some() && deadline != before;
+            self.record(key, Effect::Put { created: !existed, new_deadline });
+        }
         self.changes.free(replaced);
         existed
+    }
+
+    fn record(&mut self, key: &Key, effect: Effect) {
+        let (operation, revision) = (self.operation.into(), self.keyspace.applied);
+        self.changes.events.push(Event { key: key.clone(), effect, operation, revision });
     }
 
     /// Returns the revision of what it changes.

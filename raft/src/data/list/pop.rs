@@ -162,7 +162,7 @@ fn pop_one(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
 /// Takes up to so many items from an end of a list that is there: the outermost comes first.
 fn take(edit: &mut Edit<'_>, key: &Key, end: End, count: usize) -> Result<Vec<Output>, Failure> {
     let mut room = edit.room();
-    edit.update(key, |list: &mut List| {
+    edit.by(if end == End::Left { "LPOP" } else { "RPOP" }).update(key, |list: &mut List| {
         let taken = list.at_end(end, count);
         let items = list.range(taken.clone());
         let items = items.map(|it| room.take(Output::Bytes(it.to_bytes()), "take fewer at once"));
@@ -198,9 +198,12 @@ fn move_item(
     let Some(Output::Bytes(item)) = take(edit, from, first, 1)?.pop() else {
         return Ok(Output::Nil);
     };
-    edit.update(to, |list: &mut List| {
-        list.put(second, &item);
-        Ok(())
-    })?;
+    edit.by(if second == End::Left { "LPUSH" } else { "RPUSH" }).update(
+        to,
+        |list: &mut List| {
+            list.put(second, &item);
+            Ok(())
+        },
+    )?;
     Ok(Output::Bytes(item))
 }

@@ -53,8 +53,8 @@ pub const SMOVE: Operation = Operation {
             let is_there = source.contains(&member);
             edit.find::<Set>(&to)?;
             if is_there && from != to {
-                edit.update(&from, |set: &mut Set| Ok(set.remove(&member)))?;
-                edit.update(&to, |set: &mut Set| Ok(set.add(&member)))?;
+                edit.by("SREM").update(&from, |set: &mut Set| Ok(set.remove(&member)))?;
+                edit.by("SADD").update(&to, |set: &mut Set| Ok(set.add(&member)))?;
             }
             Ok(Output::Integer(is_there.into()))
         }))

@@ -125,20 +125,23 @@ fn take(
     count: usize,
 ) -> Result<Vec<(Output, Output)>, Failure> {
     let room = edit.room();
-    edit.update(key, |set: &mut SortedSet| {
-        let count = count.min(set.len());
-        let ranks: Range<usize> = match end {
-            End::Min => 0..count,
-            End::Max => set.len() - count..set.len(),
-        };
-        let mut members: Vec<_> = set.range(ranks.clone()).collect();
-        if end == End::Max {
-            members.reverse();
-        }
-        let Output::Pairs(members) = list(members.into_iter(), true, room)? else {
-            unreachable!("members come with their scores")
-        };
-        set.remove_ranks(ranks);
-        Ok(members)
-    })
+    edit.by(if end == End::Min { "ZPOPMIN" } else { "ZPOPMAX" }).update(
+        key,
+        |set: &mut SortedSet| {
+            let count = count.min(set.len());
+            let ranks: Range<usize> = match end {
+                End::Min => 0..count,
+                End::Max => set.len() - count..set.len(),
+            };
+            let mut members: Vec<_> = set.range(ranks.clone()).collect();
+            if end == End::Max {
+                members.reverse();
+            }
+            let Output::Pairs(members) = list(members.into_iter(), true, room)? else {
+                unreachable!("members come with their scores")
+            };
+            set.remove_ranks(ranks);
+            Ok(members)
+        },
+    )
 }

@@ -8,6 +8,7 @@
 //!   networks           slow links and distant nodes
 //!   facts              what nodes know of each other
 //!   channels           messages between them
+//!   feed               watches
 //!   replicas           opening and losing them
 //!   disk               slow ones, full ones, and those that take no files
 //!   stops              the end
@@ -42,6 +43,7 @@ use crate::types::{ClusterId, Epoch, LogPosition, Value};
 mod channels;
 mod eviction;
 mod facts;
+mod feed;
 mod forwarding;
 mod founding;
 mod membership;

@@ -346,6 +346,7 @@ where
         | Kind::Publish
         | Kind::Listeners
         | Kind::Room
+        | Kind::History
         | Kind::Claim
         | Kind::Release
         | Kind::Found => {

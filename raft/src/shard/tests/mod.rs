@@ -70,6 +70,7 @@ impl StoreBuilder<Types, RaftLog, Machine, Task<std::io::Result<()>>> for Builde
                 Content::default(),
                 Thread::Runtime,
                 Capacity::default(),
+                1 << 20,
             )),
             snapshots: ShardSnapshots::new(GROUP, store, log.clone()),
             time,

@@ -77,6 +77,7 @@ pub(super) async fn open(number: u32, wal: &Wal, pacer: &Pacer, transport: Trans
     let store = Arc::new(PlainSnapshots::open(disk, Path::new("/snapshots")).unwrap());
     let time = ShardTime::new(ME, Arc::new(SimClock::new(1_000_000)), Arc::default());
     let parts = Parts {
+        history_bytes_max: 1 << 20,
         group,
         me: REPLICA,
         timers: TIMERS,

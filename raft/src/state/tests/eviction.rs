@@ -159,7 +159,8 @@ fn an_entry_removes_no_more_keys_than_it_says_and_is_one_mutation() {
     let mut tick = entry(2, Policy::AllKeysLfu, &[], vec![]);
     let eviction = tick.eviction.as_mut().expect("it has one");
     (eviction.bytes_max, eviction.keys_max) = (0, 100);
-    let changes = state.apply(&tick).changes;
+    let (before, changes) = (state.clone(), state.apply(&tick).changes);
+    super::events::check(&before, &changes.events, &state);
     assert_eq!((changes.evicted, changes.keys.len()), (100, 100));
     assert_eq!((state.keys(), state.applied().0), (keys - 100, applied + 1));
 }

@@ -2,6 +2,7 @@
 
 mod batches;
 mod content;
+mod events;
 mod eviction;
 mod operations;
 mod properties;

@@ -140,7 +140,9 @@ fn check_replicas(name: &str) {
     let (mut other, calls) = (state.clone(), calls(&mut random, name));
     for round in 0..3_000 {
         let entry = entry(&mut random, 1_000 + 20 * round, &calls);
-        assert_eq!(state.apply(&entry), other.apply(&entry), "{entry:?}");
+        let (before, applied) = (state.clone(), state.apply(&entry));
+        assert_eq!(applied, other.apply(&entry), "{entry:?}");
+        super::events::check(&before, &applied.changes.events, &state);
         if round % 40 == 0 {
             other = rebuilt(&state);
             assert_eq!(other, state);

@@ -1,0 +1,66 @@
+//! `GET /v1/watch`: changes of keys, as a stream.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::number::Exact;
+use super::ops::named;
+
+/// Where keys are watched.
+pub const WATCH_PATH: &str = "/v1/watch";
+
+/// One event of a watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WatchEvent {
+    /// What happened.
+    #[serde(rename = "type")]
+    pub kind: WatchEventKind,
+    /// The key that changed, if it is text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The base64url of the key, if it is not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key64: Option<String>,
+    /// The operation that changed it, such as `SET` or `HDEL`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<String>,
+    /// The shard of a change or a gap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u32>,
+    /// The shard's revision after the change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Exact<u64>>,
+    /// Why the stream ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Resumes the watch right after this event, at any node.
+    pub position: String,
+}
+
+/// The type of an event.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum WatchEventKind {
+    /// A key was created, or its content or time to live changed.
+    Put,
+    /// A key was deleted.
+    Delete,
+    /// A key's time to live ran out.
+    Expired,
+    /// A key was removed to make room.
+    Evicted,
+    /// Changes of a shard may be missing here. Read the keys again.
+    Gap,
+    /// No watched key has changed up to this position.
+    #[default]
+    Progress,
+    /// This node ends the stream. Resume at another one.
+    End,
+}
+
+impl WatchEvent {
+    /// Returns the key that changed, if one did.
+    pub fn key(&self) -> Option<Vec<u8>> {
+        named(self.key.as_ref(), self.key64.as_ref())
+    }
+}

@@ -1,0 +1,209 @@
+//! The change feed: watches over all shards that can be resumed at any node (decision 42).
+//!
+//! ```text
+//!   watch --+-- shard 1: the history of the replica here
+//!           +-- shard 2: a mirror, shared by all watches here  <== long poll ==  a replica elsewhere
+//!           '-- what is older than either                      <== one page ===  any replica that still has it
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. From its position on, a watch yields each event of a shard once and in order, or a gap in its place.
+//! 2. A new watch yields every write that begins after it was opened, and none that was acknowledged before.
+//! 3. A watch pulls. Between two calls it holds one page, and nothing that others wait for.
+//! 4. A watch that cannot follow a shard fails instead of staying silent.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{select_all, try_join_all};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::api::Refusal;
+use super::{Inner, Node};
+use crate::data::keyspace::event::Event;
+use crate::limits;
+use crate::shard::history::{Cursor, History, Page};
+use crate::types::{ClusterId, ShardId};
+
+mod mirror;
+mod position;
+mod remote;
+
+use mirror::Mirror;
+pub(super) use mirror::Mirrors;
+
+/// What a watch yields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    /// A key of this shard changed.
+    Event(ShardId, Event),
+    /// Events of this shard may be missing here: no reachable replica has them any more.
+    Gap(ShardId),
+}
+
+/// Why a watch was not opened.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WatchError {
+    /// The position cannot be used.
+    #[error("the position is damaged, belongs to another cluster, or is ahead of this one")]
+    BadPosition,
+    /// A shard cannot be reached.
+    #[error(transparent)]
+    Unavailable(#[from] Refusal),
+}
+
+/// A watch cannot follow a shard from this node. Its position stays valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this node reaches no up-to-date replica of shard {0}")]
+pub struct Stalled(pub ShardId);
+
+/// Follows the changes of keys with a prefix.
+#[derive(Debug)]
+pub struct Watch {
+    inner: Arc<Inner>,
+    cluster: ClusterId,
+    prefix: Bytes,
+    shards: Vec<Followed>,
+    /// Which of them was read last. They take turns.
+    current: usize,
+    /// What is left of that read.
+    page: Page,
+    /// When it last woke up.
+    woken: Instant,
+}
+
+#[derive(Debug)]
+struct Followed {
+    shard: ShardId,
+    /// All before it has been yielded.
+    cursor: Cursor,
+    /// Keeps the mirror running while no replica here will do.
+    mirror: Option<Arc<Mirror>>,
+}
+
+impl Node {
+    /// Watches the keys with this prefix, after a [position](Watch::position) or from now on.
+    pub async fn watch(
+        &self,
+        prefix: Bytes,
+        after: Option<&str>,
+        deadline: Instant,
+    ) -> Result<Watch, WatchError> {
+        let shards = self.inner.data_shards()?;
+        let mut watch = Watch::open(&self.inner, &shards, prefix, deadline).await?;
+        if let Some(after) = after {
+            watch.rewind(after).ok_or(WatchError::BadPosition)?;
+        }
+        Ok(watch)
+    }
+}
+
+impl Watch {
+    /// Watches these shards, of which there is at least one, from now on.
+    pub(super) async fn open(
+        inner: &Arc<Inner>,
+        shards: &[ShardId],
+        prefix: Bytes,
+        deadline: Instant,
+    ) -> Result<Self, Refusal> {
+        let cluster = inner.directory.member().ok_or(Refusal::NoCluster)?.cluster;
+        let follow = |shard| async move {
+            let cursor = inner.feed_head(shard, deadline).await?;
+            Ok::<_, Refusal>(Followed { shard, cursor, mirror: None })
+        };
+        let shards = try_join_all(shards.iter().copied().map(follow)).await?;
+        let (inner, page, woken) = (Arc::clone(inner), Page::default(), Instant::now());
+        Ok(Self { inner, cluster, prefix, shards, current: 0, page, woken })
+    }
+
+    /// Moves a new watch back to a position. One from the future would skip events, and is refused.
+    fn rewind(&mut self, position: &str) -> Option<()> {
+        let cursors = position::parse(self.cluster, position)?;
+        let cursors = (cursors.len() == self.shards.len()).then_some(cursors)?;
+        for (followed, cursor) in self.shards.iter_mut().zip(cursors) {
+            followed.cursor = (cursor <= followed.cursor).then_some(cursor)?;
+        }
+        Some(())
+    }
+
+    /// Returns the position right after the last item.
+    pub fn position(&self) -> String {
+        position::format(self.cluster, self.shards.iter().map(|followed| followed.cursor))
+    }
+
+    /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
+    /// moves past other keys meanwhile. Cancelling the call loses nothing.
+    pub async fn next(&mut self) -> Result<Option<Item>, Stalled> {
+        let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
+        loop {
+            let item = self.next_buffered();
+            if item.is_some() || deadline <= Instant::now() {
+                return Ok(item);
+            }
+            // A long way through history must not keep the node from its other work.
+            yield_now().await;
+            self.read_page(deadline).await?;
+        }
+    }
+
+    /// Returns the next item if it has been read already.
+    pub fn next_buffered(&mut self) -> Option<Item> {
+        let Followed { shard, cursor, .. } = &mut self.shards[self.current];
+        if *cursor < self.page.start {
+            *cursor = self.page.start;
+            return Some(Item::Gap(*shard));
+        }
+        let event = self.page.pop();
+        *cursor = if self.page.is_empty() { self.page.end.max(*cursor) } else { self.page.start };
+        event.map(|event| Item::Event(*shard, event))
+    }
+
+    /// Reads a page of the next shard that has one, or else waits until one has.
+    async fn read_page(&mut self, deadline: Instant) -> Result<(), Stalled> {
+        let mut idle = Vec::new();
+        for step in 1..=self.shards.len() {
+            let at = (self.current + step) % self.shards.len();
+            let history = self.shards[at].history(&self.inner)?;
+            let Followed { shard, cursor, .. } = self.shards[at];
+            if history.end() <= cursor {
+                idle.push((history, cursor));
+                continue;
+            }
+            let mut page = history.read(cursor, &self.prefix);
+            if cursor < page.start {
+                let older = self.inner.backfill(shard, cursor, &self.prefix).await;
+                page = older.filter(|older| older.start < page.start).unwrap_or(page);
+            }
+            (self.current, self.page) = (at, page);
+            return Ok(());
+        }
+        sleep_until(self.woken + limits::WATCH_WAKE_INTERVAL_MIN).await;
+        let waits = idle.iter().map(|(history, cursor)| Box::pin(history.passed(*cursor)));
+        if timeout_at(deadline, select_all(waits)).await.is_ok() {
+            self.woken = Instant::now();
+        }
+        Ok(())
+    }
+}
+
+impl Followed {
+    /// Returns the history to read now: replicas come, go and fall behind.
+    fn history(&mut self, inner: &Arc<Inner>) -> Result<Arc<History>, Stalled> {
+        if let Some(history) = inner.shard(self.shard).and_then(|here| here.history()) {
+            self.mirror = None;
+            return Ok(history);
+        }
+        let mirror = self.mirror.get_or_insert_with(|| inner.mirror(self.shard, self.cursor));
+        mirror.history().ok_or(Stalled(self.shard))
+    }
+}
+
+impl Inner {
+    /// Returns each shard's part of [`limits::HISTORY_BYTES_MAX`].
+    pub(super) fn history_bytes_max(&self) -> usize {
+        let data_shards = self.table().meta().shards().len().saturating_sub(1);
+        limits::HISTORY_BYTES_MAX / data_shards.max(1)
+    }
+}

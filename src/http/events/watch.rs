@@ -1,0 +1,120 @@
+//! `GET /v1/watch`: the changes of keys with a prefix.
+
+use axum::extract::Request;
+use futures_util::future::BoxFuture;
+use schemars::SchemaGenerator;
+use steadfast_cli::api::number::Exact;
+use steadfast_cli::api::ops::text_or_base64;
+use steadfast_cli::api::problem::Problem;
+use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent, WatchEventKind};
+use steadfast_raft::data::keyspace::event::{Effect, Event};
+use steadfast_raft::limits;
+use steadfast_raft::node::Node;
+use steadfast_raft::node::api::RequestError;
+use steadfast_raft::node::feed::{Item, Watch, WatchError};
+use tokio::time::Instant;
+
+use super::{EventStream, Framing, Source};
+use crate::http::connection::Asker;
+use crate::http::problem::{Wanted, request_error};
+use crate::http::query::{Name, Query};
+use crate::http::routes::{Answer, Body, Handled, Handler, Route};
+use crate::http::{App, list};
+
+pub(in crate::http) const WATCH: Route = Route {
+    method: "GET",
+    path: WATCH_PATH,
+    handler: Handler::Call(serve),
+    label: "watch",
+    is_open: false,
+    name: "watch",
+    summary: "Streams the changes of keys, from now on or after a position.",
+    parameters: &["prefix", "prefix64", "after", "last_event_id", "timeout"],
+    body: Body::None,
+    answers: &[(200, "Events.", Answer::Events(SchemaGenerator::subschema_for::<WatchEvent>))],
+    problems: &[400, 503],
+};
+
+struct Watcher {
+    watch: Watch,
+    framing: Framing,
+}
+
+fn serve<'a>(app: &'a App, asker: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+    let (head, _body) = request.into_parts();
+    Box::pin(async move {
+        let known = [Name::After, Name::Prefix, Name::Prefix64, Name::Timeout];
+        let query = Query::parse(&head.uri, &known)?;
+        let prefix = list::bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
+        let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
+        // A browser reconnects to the same URL, so the header is the newer of the two.
+        let last_id = head.headers.get("last-event-id").filter(|id| !id.is_empty());
+        let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()));
+        let after = last_id.as_deref().or(query.get(Name::After));
+        let stream = EventStream::admit(&head.headers, &asker.draining)?;
+        let watch = app.node.watch(prefix, after, deadline).await;
+        let watch = watch.map_err(|error| refusal(error, &app.node))?;
+        let watcher = Watcher { watch, framing: stream.framing };
+        Ok(stream.respond(watcher.render(None), watcher))
+    })
+}
+
+fn refusal(error: WatchError, node: &Node) -> Box<Problem> {
+    match error {
+        WatchError::BadPosition => {
+            let hint = "send the position of an event unchanged, or watch without one and read the keys again";
+            list::bad_parameter(error.to_string(), hint)
+        }
+        WatchError::Unavailable(refusal) => {
+            request_error(&RequestError::NotApplied(refusal), Wanted::Read, &node.status())
+        }
+    }
+}
+
+impl Watcher {
+    /// Turns what the watch has just yielded into bytes. No key reaches the client another way.
+    fn render(&self, item: Option<Item>) -> Vec<u8> {
+        let blank = WatchEvent::default();
+        self.encode(match item {
+            None => WatchEvent { kind: WatchEventKind::Progress, ..blank },
+            Some(Item::Gap(shard)) => {
+                WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank }
+            }
+            Some(Item::Event(shard, Event { key, effect, operation, revision })) => {
+                let kind = match effect {
+                    Effect::Put { .. } => WatchEventKind::Put,
+                    Effect::Deleted | Effect::Emptied => WatchEventKind::Delete,
+                    Effect::Expired => WatchEventKind::Expired,
+                    Effect::Evicted => WatchEventKind::Evicted,
+                };
+                let (key, key64) = text_or_base64(key.as_bytes());
+                let operation = (!operation.is_empty()).then(|| operation.into_owned());
+                let (shard, revision) = (Some(shard.0), Some(Exact(revision.0)));
+                WatchEvent { kind, key, key64, operation, shard, revision, ..blank }
+            }
+        })
+    }
+
+    fn encode(&self, mut event: WatchEvent) -> Vec<u8> {
+        event.position = self.watch.position();
+        self.framing.encode(Some(&event.position), &event)
+    }
+}
+
+impl Source for Watcher {
+    async fn chunk(&mut self) -> Result<Vec<u8>, String> {
+        let first = self.watch.next().await.map_err(|stalled| stalled.to_string())?;
+        let mut chunk = self.render(first);
+        while chunk.len() < limits::EVENT_CHUNK_BYTES
+            && let Some(item) = self.watch.next_buffered()
+        {
+            chunk.extend(self.render(Some(item)));
+        }
+        Ok(chunk)
+    }
+
+    fn end(self, reason: String) -> Vec<u8> {
+        let (kind, reason) = (WatchEventKind::End, Some(reason));
+        self.encode(WatchEvent { kind, reason, ..WatchEvent::default() })
+    }
+}

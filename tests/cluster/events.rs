@@ -1,0 +1,86 @@
+//! Event streams over HTTP, and `steadfast watch`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+
+use crate::PATIENCE;
+use crate::harness::Cluster;
+use crate::process::{PROGRAM, Process};
+
+const SERVER_SENT: &str = "Accept: text/event-stream\r\n";
+
+/// A stream of events. HTTP/1.0 spares it the chunks.
+struct Events {
+    lines: std::io::Lines<BufReader<TcpStream>>,
+    last_id: String,
+}
+
+impl Events {
+    fn open(node: &Process, target: &str, headers: &str) -> Self {
+        let mut stream = TcpStream::connect(node.http).expect("it listens");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        write!(stream, "GET {target} HTTP/1.0\r\n{headers}\r\n").expect("it reads");
+        let mut lines = BufReader::new(stream).lines();
+        let head = lines.by_ref().map(|line| line.expect("a head"));
+        let head: String = head.take_while(|line| !line.is_empty()).collect();
+        let media = if headers.contains(SERVER_SENT) { "text/event-stream" } else { "x-ndjson" };
+        assert!(head.contains("200 OK") && head.contains(media), "{head}");
+        Self { lines, last_id: String::new() }
+    }
+
+    /// Returns these fields of the next event that is not about progress; null at the end.
+    fn next(&mut self, fields: &[&str]) -> Value {
+        let started = std::time::Instant::now();
+        for line in self.lines.by_ref().map(|line| line.expect("a line")) {
+            assert!(started.elapsed() < PATIENCE, "no event comes");
+            if let Some(id) = line.strip_prefix("id: ") {
+                id.clone_into(&mut self.last_id);
+            } else if !line.is_empty() {
+                let event: Value =
+                    serde_json::from_str(line.trim_start_matches("data: ")).expect("JSON");
+                if event["type"] != "progress" {
+                    return fields.iter().map(|field| event[field].clone()).collect();
+                }
+            }
+        }
+        Value::Null
+    }
+}
+
+#[test]
+fn watch_streams_resume_and_survive_their_node() {
+    let mut cluster = Cluster::found("");
+    let target = "/v1/watch?prefix=w/&timeout=30s";
+    let mut first = Events::open(&cluster.nodes[0], target, SERVER_SENT);
+    cluster.put(1, "w/a", b"1");
+    cluster.put(1, "other", b"1");
+    cluster.put(1, "w/%FF?ttl=1ms", b"1");
+    assert_eq!(
+        first.next(&["type", "key", "operation", "revision"]),
+        json!(["put", "w/a", "SET", "1"])
+    );
+
+    let position = first.last_id.clone();
+    let (bad, header) = (format!("{target}&after=1-0"), format!("Last-Event-ID: {position}\r\n"));
+    assert_eq!(cluster.client(1).send("GET", &bad, &[], b"").unwrap().code(), "bad-parameter");
+    let mut resumed = Events::open(&cluster.nodes[1], &bad, &header);
+    for kind in ["put", "expired"] {
+        assert_eq!(first.next(&["type", "key64"]), json!([kind, "dy__"]));
+        assert_eq!(resumed.next(&["type", "key64"]), json!([kind, "dy__"]));
+    }
+
+    let mut command = Command::new(PROGRAM);
+    command.args(["watch", "w/", "-q", "--count=3", "--timeout=30s", "--after", &position]);
+    command.args(cluster.nodes.iter().map(|node| format!("--endpoint={}", node.http)));
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut printed = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(printed.nth(1).unwrap().starts_with("expired  s1  3  w/"));
+    cluster.nodes[0].stop();
+    assert_eq!([first.next(&["type"]), first.next(&[])], [json!(["end"]), Value::Null]);
+    cluster.put(1, "w/b", b"1");
+    assert_eq!(printed.collect::<Vec<_>>(), ["put      s1  4  w/b"]);
+    assert!(child.wait().unwrap().success());
+}
