@@ -10,6 +10,7 @@
 //!   many/      the same for each of many items
 //!   list/      keys in order, a page at a time
 //!   bulk/      all keys as lines, out and in
+//!   events/    responses that stream events
 //!   control    founding, looking, probes -> node -> answer -> response
 //!   openapi    the interface for programs, from the table of routes
 //!   head auth query origin body condition ops problem    what they share
@@ -42,6 +43,7 @@ mod capacity;
 mod client_stream;
 mod connection;
 mod control;
+mod events;
 mod head;
 mod kv;
 mod list;

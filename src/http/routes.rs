@@ -34,14 +34,14 @@ use super::connection::Asker;
 use super::control::{cache, eviction, membership};
 use super::problem::{refused, response};
 use super::query::{self, Query};
-use super::{App, bulk, control, kv, list, many};
+use super::{App, bulk, control, events, kv, list, many};
 
 /// What comes of a request.
 pub(super) type Handled = Result<Response, Box<Problem>>;
 
 /// Who answers a request.
 #[derive(Clone, Copy)]
-enum Handler {
+pub(super) enum Handler {
     /// Shows what the node knows by itself. It takes no parameters.
     View(fn(&App) -> Handled),
     /// Does all else.
@@ -66,6 +66,7 @@ pub(super) enum Answer {
     Lines,
     Text,
     Metrics,
+    Events(OfType),
     Json(OfType),
 }
 
@@ -74,9 +75,9 @@ pub(super) struct Route {
     pub(super) method: &'static str,
     /// `{key}` is all that is left of a path, `{id}` one part of it.
     pub(super) path: &'static str,
-    handler: Handler,
+    pub(super) handler: Handler,
     /// What its requests are counted under, see [`Route::label`].
-    label: &'static str,
+    pub(super) label: &'static str,
     /// Whether it is answered without the token: whoever starts and stops processes looks there, and
     /// learns nothing else.
     pub(super) is_open: bool,
@@ -312,6 +313,7 @@ pub(super) const ROUTES: &[Route] = &[
         answers: &[(200, "A page.", Answer::Json(SchemaGenerator::subschema_for::<ListAnswer>))],
         problems: &[400, 503],
     },
+    events::watch::WATCH,
     INCREMENT,
     Route {
         path: "/v1/incr",

@@ -30,6 +30,7 @@ pub mod shard;
 mod text;
 pub mod tool;
 pub mod version;
+pub mod watch;
 pub mod write;
 
 #[cfg(test)]
@@ -143,6 +144,9 @@ pub enum Command {
     /// List keys in order
     #[command(long_about = read::LIST_HELP)]
     List(read::List),
+    /// Print changes of keys as they happen
+    #[command(long_about = watch::HELP)]
+    Watch(watch::Watch),
     /// Show which keys are largest, or used most
     #[command(long_about = cache::KEYS_HELP)]
     Keys(cache::Keys),
@@ -272,6 +276,7 @@ impl Command {
             Self::Put(command) => command.run(&client).await,
             Self::Del(command) => command.run(&client).await,
             Self::List(command) => command.run(&client).await,
+            Self::Watch(command) => command.run(&client, globals).await,
             Self::Mget(command) => command.run(&client).await,
             Self::Incr(command) => command.run(&client).await,
             Self::Txn(command) => command.run(&client).await,
