@@ -128,6 +128,10 @@ pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 pub const WATCH_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a replica or a mirror may be out of touch and still serve watches.
 pub const WATCH_STALENESS_MAX: Duration = Duration::from_secs(5);
+/// How long a change of `notify-keyspace-events` waits for a node to put it into effect.
+pub const NOTIFY_SETTING_TIMEOUT: Duration = Duration::from_secs(3);
+/// Shortest time between two warnings that keyspace notifications of a shard were lost.
+pub const NOTIFY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Most event streams over HTTP at a node: each has a connection, and other requests must find one.
 pub const EVENT_STREAMS_MAX: usize = 1_024;
 /// Bytes after which a chunk of such a stream ends.

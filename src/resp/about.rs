@@ -6,6 +6,7 @@ use steadfast_raft::command::eviction::Policy;
 use steadfast_raft::data::pattern::matches;
 use steadfast_raft::data::{Failure, Keys, OPERATIONS, Operation};
 use steadfast_raft::limits;
+use steadfast_raft::node::channels::notifications::NotifyFlags;
 use tokio::time::Instant;
 
 use super::connection_commands::{CONNECTION_COMMANDS, ConnectionCommand};
@@ -192,12 +193,17 @@ async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
     let refused = |name: &Bytes, why: &str| {
         Failure(format!("ERR CONFIG SET failed - '{}': {why}", name.escape_ascii()).into())
     };
-    let (mut policy, mut own) = (None, Vec::new());
+    let (mut policy, mut notify, mut own) = (None, None, Vec::new());
     let mut tried = *port.stats().settings();
     for [name, value] in pairs {
         if name.eq_ignore_ascii_case(b"maxmemory-policy") {
             let parsed = String::from_utf8_lossy(value).parse::<Policy>();
             policy = Some(parsed.map_err(|error| refused(name, &error.to_string()))?);
+            continue;
+        }
+        if name.eq_ignore_ascii_case(b"notify-keyspace-events") {
+            let parsed = NotifyFlags::parse(value);
+            notify = Some(parsed.map_err(|error| refused(name, &error.to_string()))?);
             continue;
         }
         let why = "it is set by the node's own settings, or the value does not fit";
@@ -209,6 +215,9 @@ async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
         if let Err(error) = port.node.set_eviction(policy, deadline).await {
             return Ok(port.failure(&error, None, true));
         }
+    }
+    if let Some(flags) = notify {
+        port.node.set_notify_flags(flags).await;
     }
     let mut stats = port.stats();
     for (name, value) in own {
@@ -230,6 +239,7 @@ fn settings(port: &Port, patterns: &[Bytes]) -> Output {
         ("maxclients", port.clients_max.to_string()),
         ("maxmemory", port.node.memory_bytes_max().unwrap_or(0).to_string()),
         ("maxmemory-policy", port.node.eviction().to_string()),
+        ("notify-keyspace-events", port.node.notify_flags().to_string()),
         ("port", port.number.to_string()),
         ("save", String::new()),
         ("slowlog-log-slower-than", set.slow_us.to_string()),

@@ -115,6 +115,7 @@ impl Inner {
             Kind::Publish => self.published_by_peer(body),
             Kind::Listeners => self.listeners_for_peer(body),
             Kind::History => self.history_for_peer(self.replica(group)?, body).await,
+            Kind::NotifyFlags => self.notify_flags_from_peer(body).await,
             Kind::Room => self.room_for_peer(from, group, body),
             Kind::Exchange | Kind::Sightings => {
                 Err(Refused::new(Reason::UnknownKind, format!("{kind:?} is not served here")))

@@ -94,6 +94,8 @@ pub enum Kind {
     Room = 40,
     /// Recent events of this group, for watches.
     History = 41,
+    /// Which keyspace notifications are published.
+    NotifyFlags = 42,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
     /// Bootstrap: forget that claim.
@@ -104,7 +106,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -125,6 +127,7 @@ impl Kind {
         Self::Listeners,
         Self::Room,
         Self::History,
+        Self::NotifyFlags,
         Self::Claim,
         Self::Release,
         Self::Found,

@@ -115,3 +115,30 @@ fn subscriber_gets_earlier_messages_before_it_unsubscribes() {
         assert_eq!(other.ask("PUBLISH a 1").await, ":0");
     });
 }
+
+#[test]
+fn notifications_have_the_names_of_redis() {
+    with_port(1, async |port| {
+        let (mut client, mut other) = (Client::connect(&port), Client::connect(&port));
+        client.send("SUBSCRIBE __keyspace@0__:k\r\n").await;
+        client.hears(":1").await;
+        let set = "SET k unseen\r\nCONFIG SET notify-keyspace-events KEA\r\nCONFIG GET notify-*";
+        assert_eq!(other.ask(set).await, "+OK +OK *2 $22 notify-keyspace-events $3 AKE");
+        assert!(other.ask("CONFIG SET notify-keyspace-events Km").await.contains("'m' is not"));
+        for (commands, expected) in [
+            ("SET k 1 EX 90; SET k 2 KEEPTTL; DECR k", "set expire set incrby"),
+            ("GETEX k PERSIST; SETNX k 1; PEXPIRE k 5", "persist expire expired"),
+            ("RPUSH k a b; LMOVE k l RIGHT LEFT; BLPOP k 0", "rpush rpop lpop del"),
+            ("RENAME l k; RENAME k l", "rename_to rename_from"),
+            ("XGROUP CREATE k g $ MKSTREAM; EXPIRE k 0", "xgroup-create del"),
+            ("EVAL \"redis.call('HSET', 'k', 'f', 1)\" 0; UNLINK k", "hset del"),
+            ("CONFIG SET notify-keyspace-events Kxn; SET k 1 PX 1", "new expired"),
+        ] {
+            other.ask(&commands.replace("; ", "\r\n")).await;
+            let heard = client.hears(expected.rsplit(' ').next().unwrap());
+            let heard = tokio::time::timeout(Duration::from_secs(10), heard).await.expect(expected);
+            let names: Vec<_> = heard.split(' ').skip(6).step_by(7).collect();
+            assert_eq!(names.join(" "), expected);
+        }
+    });
+}

@@ -26,16 +26,13 @@ pub const XGROUP: Operation = Operation {
         match what.as_str() {
             "CREATE" => create(args, key, group),
             "SETID" => set_id(args, key, group),
-            "DESTROY" => change(key, group, |stream, name, group| {
-                let existed = group.map(|group| stream.remove_group(name, group)).is_some();
-                Ok(Output::Integer(existed.into()))
-            }),
+            "DESTROY" => Ok(destroy(key, group)),
             "CREATECONSUMER" => {
                 let consumer = name(args)?;
                 Ok(Box::new(move |edit| {
                     let now = edit.now();
                     expect(edit.find::<Stream>(&key)?)?;
-                    edit.update(&key, |stream: &mut Stream| {
+                    edit.by("XGROUP-CREATECONSUMER").update(&key, |stream: &mut Stream| {
                         let group = expect_group(stream, &key, &group)?;
                         let is_new = stream.consumer(group, &consumer).is_none();
                         if is_new {
@@ -50,7 +47,7 @@ pub const XGROUP: Operation = Operation {
                 Ok(Box::new(move |edit| {
                     let looks = edit.looks();
                     expect(edit.find::<Stream>(&key)?)?;
-                    edit.update(&key, |stream: &mut Stream| {
+                    edit.by("XGROUP-DELCONSUMER").update(&key, |stream: &mut Stream| {
                         let group = expect_group(stream, &key, &group)?;
                         Ok(Output::count(stream.remove_consumer(group, &consumer, looks)?))
                     })
@@ -80,18 +77,14 @@ pub(super) fn no_such_group(key: &Key, name: &[u8]) -> Failure {
     Failure(format!("NOGROUP No such consumer group '{name}' for key name '{key}'").into())
 }
 
-/// What is done to a stream and the group of a name, if there is one.
-type Change = fn(&mut Stream, &[u8], Option<Group>) -> Result<Output, Failure>;
-
-/// Changes a stream that is there.
-fn change(key: Key, name: Bytes, change: Change) -> Result<Write, Failure> {
-    Ok(Box::new(move |edit| {
+fn destroy(key: Key, name: Bytes) -> Write {
+    Box::new(move |edit| {
         expect(edit.find::<Stream>(&key)?)?;
-        edit.update(&key, |stream: &mut Stream| {
-            let group = stream.group(&name);
-            change(stream, &name, group)
+        edit.by("XGROUP-DESTROY").update(&key, |stream: &mut Stream| {
+            let existed = stream.group(&name).map(|group| stream.remove_group(&name, group));
+            Ok(Output::Integer(existed.is_some().into()))
         })
-    }))
+    })
 }
 
 /// Behind which entry a group reads.
@@ -145,14 +138,18 @@ fn create(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Write, Failure> 
             None if makes => {
                 let mut stream = Stream::default();
                 stream.add_group(&name, id.unwrap_or_default(), read);
-                edit.put_content(&key, Content::Collection(stream.into()), None);
+                edit.by("XGROUP-CREATE").put_content(
+                    &key,
+                    Content::Collection(stream.into()),
+                    None,
+                );
                 return Ok(Output::Done);
             }
             found => {
                 expect(found)?;
             }
         }
-        edit.update(&key, |stream: &mut Stream| {
+        edit.by("XGROUP-CREATE").update(&key, |stream: &mut Stream| {
             if stream.group(&name).is_some() {
                 return Err("BUSYGROUP Consumer Group name already exists".into());
             }
@@ -167,7 +164,7 @@ fn set_id(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Write, Failure> 
     let Start { id, read, .. } = Start::parse(args, "SETID")?;
     Ok(Box::new(move |edit| {
         expect(edit.find::<Stream>(&key)?)?;
-        edit.update(&key, |stream: &mut Stream| {
+        edit.by("XGROUP-SETID").update(&key, |stream: &mut Stream| {
             let group = expect_group(stream, &key, &name)?;
             let last = id.unwrap_or(stream.head().last);
             stream.set_group(&name, Group { last, read, ..group });

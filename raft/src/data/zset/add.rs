@@ -109,7 +109,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
     }
     Ok(Box::new(move |edit| {
         let (by, member) = &members[0];
-        edit.update(&key, |set: &mut SortedSet| add_to(set, *by, member, only))
+        edit.by("ZINCRBY").update(&key, |set: &mut SortedSet| add_to(set, *by, member, only))
     }))
 }
 

@@ -19,7 +19,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use bytes::Bytes;
+use futures_util::future::join;
 
 use super::{Inner, Node};
 use crate::limits;
@@ -27,6 +27,7 @@ use crate::transport::peer::Peer;
 use crate::types::Release;
 
 mod backlog;
+pub mod notifications;
 mod registry;
 mod relay;
 mod survey;
@@ -34,16 +35,21 @@ mod survey;
 pub use backlog::{Delivery, Message};
 pub use registry::{Interest, Subscriber, TooMany};
 
+use notifications::Notifications;
 use registry::Registry;
 use relay::Relay;
-
-pub(super) use relay::run;
 
 /// What a node knows of subscribers, and what waits for them and for other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Channels {
     registry: Arc<Registry>,
     relay: Relay,
+    notifications: Notifications,
+}
+
+/// Relays messages and publishes keyspace notifications, until the node stops.
+pub(super) async fn run(inner: Arc<Inner>) {
+    join(relay::run(&inner), notifications::run(&inner)).await;
 }
 
 /// A name of a channel, or a pattern of names, is too long.
@@ -88,7 +94,7 @@ impl Node {
 
 impl Inner {
     async fn spread(&self, to: Interest, channel: &[u8], payload: &[u8]) -> usize {
-        let Channels { registry, relay } = &self.channels;
+        let Channels { registry, relay, .. } = &self.channels;
         let mut peers = self.transport().peers();
         peers.retain(|peer| peer.is_connected());
         if !peers.is_empty() {
@@ -103,8 +109,8 @@ impl Inner {
         registry.deliver(&message, hearers)
     }
 
-    /// Hands a message from another node to those who listen here.
-    fn deliver(&self, to: Interest, channel: &Bytes, payload: &Bytes) {
+    /// Hands a message from another node, or a notification, to those who listen here.
+    fn deliver(&self, to: Interest, channel: &[u8], payload: &[u8]) {
         let registry = &self.channels.registry;
         let hearers = registry.hearers(to, channel);
         if !hearers.is_empty() {
@@ -127,6 +133,8 @@ fn knows_channels(peer: &Peer) -> bool {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use bytes::Bytes;
 
     use super::*;
 

@@ -143,7 +143,7 @@ impl Relay {
 }
 
 /// Sends what is published here to the other nodes, until the node stops.
-pub(in crate::node) async fn run(inner: Arc<Inner>) {
+pub(super) async fn run(inner: &Inner) {
     let relay = &inner.channels.relay;
     let mut under_way = FuturesUnordered::new();
     loop {

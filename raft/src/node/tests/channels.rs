@@ -1,6 +1,7 @@
 //! Messages between nodes.
 
 use super::*;
+use crate::node::channels::notifications::NotifyFlags;
 use crate::node::channels::{Interest, Subscriber};
 
 /// Somebody who listens to `news` at a host.
@@ -95,5 +96,34 @@ fn publishers_wait_only_briefly_for_a_stuck_node() {
             }
         }
         assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
+    });
+}
+
+#[test]
+fn notifications_reach_every_node_once_and_outlive_a_restart() {
+    with_hosts(4, |mut hosts, fabric| async move {
+        founded(&hosts).await;
+        for host in &hosts {
+            host.ready().await;
+        }
+        let mut listeners: Vec<_> = hosts.iter().map(listener).collect();
+        listeners.iter_mut().for_each(|it| it.subscribe(Interest::Channel, b"__keyevent@0__:set"));
+        let flags = NotifyFlags::parse(b"E$").unwrap();
+        hosts[0].node.set_notify_flags(flags).await;
+        for (number, host) in hosts.iter().enumerate() {
+            host.node.write(put(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
+        }
+        for listener in &mut listeners {
+            assert_eq!(until(listener, 3).await, [0, 1, 2, 3]);
+        }
+        let restarted = hosts.remove(0).restart(&fabric, 0).await;
+        let learned = async {
+            while restarted.node.notify_flags() != flags {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, learned).await.expect("its peers send the setting");
+        restarted.node.set_notify_flags(NotifyFlags::default()).await;
+        assert!(hosts.iter().all(|host| host.node.notify_flags() == NotifyFlags::default()));
     });
 }

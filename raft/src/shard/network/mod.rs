@@ -347,6 +347,7 @@ where
         | Kind::Listeners
         | Kind::Room
         | Kind::History
+        | Kind::NotifyFlags
         | Kind::Claim
         | Kind::Release
         | Kind::Found => {

@@ -1,0 +1,226 @@
+//! Redis's keyspace notifications. While they are on, each node watches all shards and publishes their events to its
+//! own subscribers, so no message is relayed and a change of leader loses none.
+//!
+//! ```text
+//!   CONFIG SET --> setting ==== version u64 | flags as text ====> each other node: at once, then each second
+//!   watch of each shard --> Redis's names of the event --> subscribers here
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. Connected nodes agree on the setting: the highest version wins. It is in memory only, as in Redis.
+//! 2. A node confirms the setting once its watches are open, so the next write is notified.
+//! 3. A shard without a leader delays only its own notifications.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use futures_util::future::{join, join_all};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Interest;
+use crate::data::keyspace::event::Event;
+use crate::limits;
+use crate::node::feed::{Item, Watch};
+use crate::node::{Inner, Node};
+use crate::runtime::watch;
+use crate::transport::frame::{Kind, Refused};
+use crate::transport::peer::Peer;
+use crate::transport::wire::Malformed;
+use crate::types::{GroupId, ShardId};
+
+mod flags;
+mod names;
+
+pub use flags::{BadFlag, NotifyFlags};
+
+/// What the channel of a key begins with. Its messages are names of events.
+pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
+/// What the channel of an event begins with. Its messages are keys.
+pub const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
+
+#[derive(Debug, Default)]
+pub(super) struct Notifications {
+    setting: watch::Sender<Setting>,
+    is_watching: watch::Sender<bool>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Setting {
+    /// At least the wall clock when it was made. 0: it was never set.
+    version: u64,
+    flags: NotifyFlags,
+}
+
+impl Setting {
+    fn encode(self) -> Bytes {
+        [&self.version.to_be_bytes(), self.flags.to_string().as_bytes()].concat().into()
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
+        let version = body.try_get_u64()?;
+        let flags = NotifyFlags::parse(&body).map_err(|error| Malformed(error.to_string()))?;
+        Ok(Self { version, flags })
+    }
+}
+
+impl Notifications {
+    fn setting(&self) -> Setting {
+        *self.setting.borrow()
+    }
+
+    async fn until(&self, holds: impl FnMut(&Setting) -> bool) {
+        self.setting.subscribe().wait_for(holds).await.expect("the sender is borrowed");
+    }
+
+    /// Takes a setting over unless it has a newer one, and waits until it is in effect.
+    async fn adopt(&self, setting: Setting) {
+        self.setting.send_modify(|current| *current = setting.max(*current));
+        let (is_on, mut is_watching) = (self.setting().flags.is_on(), self.is_watching.subscribe());
+        let in_effect = is_watching.wait_for(|is_watching| *is_watching == is_on);
+        if timeout(limits::NOTIFY_SETTING_TIMEOUT, in_effect).await.is_err() {
+            tracing::debug!("notify-keyspace-events is not in effect yet");
+        }
+    }
+}
+
+impl Node {
+    /// Returns `notify-keyspace-events`.
+    pub fn notify_flags(&self) -> NotifyFlags {
+        self.inner.channels.notifications.setting().flags
+    }
+
+    /// Sets `notify-keyspace-events` at all nodes. Those that cannot be reached get it when they can.
+    pub async fn set_notify_flags(&self, flags: NotifyFlags) {
+        let notifications = &self.inner.channels.notifications;
+        let version = self.wall_ms().max(notifications.setting().version.saturating_add(1));
+        let setting = Setting { version, flags };
+        join(notifications.adopt(setting), self.inner.send_setting(setting)).await;
+    }
+}
+
+/// Spreads the setting and publishes notifications, until the node stops.
+pub(super) async fn run(inner: &Arc<Inner>) {
+    let notifications = &inner.channels.notifications;
+    let spread = async {
+        notifications.until(|setting| setting.version != 0).await;
+        loop {
+            sleep(limits::EXCHANGE_INTERVAL).await;
+            inner.send_setting(notifications.setting()).await;
+        }
+    };
+    let publish = async {
+        loop {
+            notifications.until(|setting| setting.flags.is_on()).await;
+            tokio::select! {
+                biased;
+                () = notifications.until(|setting| !setting.flags.is_on()) => {}
+                () = inner.notify_all_shards() => {}
+            }
+            notifications.is_watching.send_replace(false);
+        }
+    };
+    join(spread, publish).await;
+}
+
+impl Inner {
+    async fn send_setting(&self, setting: Setting) {
+        let send = |peer: Peer| async move {
+            let sent = peer.request(Kind::NotifyFlags, GroupId::default(), setting.encode());
+            let answer = async { sent.ok()?.await.ok() };
+            if !matches!(timeout(limits::NOTIFY_SETTING_TIMEOUT, answer).await, Ok(Some(_))) {
+                tracing::debug!(node = %peer.node(), "notify-keyspace-events will be sent again");
+            }
+        };
+        join_all(self.transport().peers().into_iter().filter(super::knows_channels).map(send))
+            .await;
+    }
+
+    /// Takes the setting from another node.
+    pub(in crate::node) async fn notify_flags_from_peer(
+        &self,
+        body: Bytes,
+    ) -> Result<Bytes, Refused> {
+        self.channels.notifications.adopt(Setting::decode(body)?).await;
+        Ok(Bytes::new())
+    }
+
+    /// Returns only while the cluster's map is not known.
+    async fn notify_all_shards(self: &Arc<Self>) {
+        let Ok(shards) = self.data_shards() else {
+            return sleep(limits::WATCH_RETRY_INTERVAL).await;
+        };
+        let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard))).await;
+        self.channels.notifications.is_watching.send_replace(true);
+        let each = shards.into_iter().zip(watches);
+        join_all(each.map(|(shard, watch)| self.notify_shard(shard, watch))).await;
+    }
+
+    async fn watch_shard(self: &Arc<Self>, shard: ShardId) -> Option<Watch> {
+        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+        let opened = Watch::open(self, &[shard], Bytes::new(), deadline).await;
+        opened.inspect_err(|error| tracing::debug!(%error, "notifications cannot begin yet")).ok()
+    }
+
+    async fn notify_shard(self: &Arc<Self>, shard: ShardId, mut watch: Option<Watch>) {
+        // Nobody else would learn of a gap: the protocol has no message for it.
+        let mut warned: Option<Instant> = None;
+        loop {
+            let Some(open) = &mut watch else {
+                sleep(limits::WATCH_RETRY_INTERVAL).await;
+                watch = self.watch_shard(shard).await;
+                continue;
+            };
+            match open.next().await {
+                Ok(Some(Item::Event(_, event))) => self.notify(&event),
+                Ok(Some(Item::Gap(_)))
+                    if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
+                {
+                    tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
+                    warned = Some(Instant::now());
+                }
+                Ok(Some(Item::Gap(_)) | None) => {}
+                // The watch keeps its position, and catches up when the shard is back.
+                Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    fn notify(&self, event: &Event) {
+        let registry = &self.channels.registry;
+        if registry.len(Interest::Channel) + registry.len(Interest::Pattern) == 0 {
+            return;
+        }
+        let (flags, key) = (self.channels.notifications.setting().flags, event.key.as_bytes());
+        for (_, name) in names::of(event).filter(|(class, _)| flags.has(*class)) {
+            if flags.has(b'K') {
+                self.deliver(Interest::Channel, &[KEYSPACE_PREFIX, key].concat(), name.as_bytes());
+            }
+            if flags.has(b'E') {
+                self.deliver(Interest::Channel, &[KEYEVENT_PREFIX, name.as_bytes()].concat(), key);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+
+    use super::*;
+
+    #[test]
+    fn notification_settings_round_trip_or_are_refused() {
+        let setting = Setting { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
+        assert_eq!(setting.encode(), b"\0\0\0\0\0\0\0\x02xE"[..]);
+        let mut random = StdRng::seed_from_u64(1);
+        for length in (0..20).cycle().take(2_000) {
+            let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
+            if let Ok(setting) = Setting::decode((0..length).map(letter).collect()) {
+                assert_eq!(Setting::decode(setting.encode()), Ok(setting));
+            }
+        }
+    }
+}
