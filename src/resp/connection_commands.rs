@@ -55,7 +55,7 @@ pub(super) const CONNECTION_COMMANDS: &[ConnectionCommand] = &[
     own(
         "CONFIG",
         "GET|RESETSTAT|SET [...]",
-        "Returns settings that clients go by. SET changes maxmemory-policy for the whole cluster, and what counts as slow for as long as the node runs.",
+        "Returns settings that clients go by. SET changes maxmemory-policy and notify-keyspace-events for the whole cluster, and what counts as slow for as long as the node runs.",
     ),
     own("DBSIZE", "", "Returns how many keys there are."),
     own("DISCARD", "", "Gives a transaction up."),
