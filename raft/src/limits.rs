@@ -134,7 +134,9 @@ pub const NOTIFY_SETTING_TIMEOUT: Duration = Duration::from_secs(3);
 pub const NOTIFY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Most event streams over HTTP at a node: each has a connection, and other requests must find one.
 pub const EVENT_STREAMS_MAX: usize = 1_024;
-/// Bytes after which a chunk of such a stream ends.
+/// Time without messages after which a subscriber over HTTP gets a ping, so that proxies keep its connection.
+pub const SUBSCRIBER_PING_INTERVAL: Duration = Duration::from_secs(15);
+/// Bytes after which a chunk of an event stream ends.
 pub const EVENT_CHUNK_BYTES: usize = 16 << 10;
 
 /// Largest frame between nodes, header included.

@@ -1,4 +1,4 @@
-//! The query of a request: every parameter known, each at most once.
+//! The query of a request: every parameter known, each at most once unless it is a list.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -18,6 +18,10 @@ pub(super) enum Name {
     After,
     /// What keys are ranked by.
     By,
+    /// Where a message is published.
+    Channel,
+    /// A list of channels to subscribe to.
+    Channels,
     /// What a read promises.
     Consistency,
     /// Where a list goes on.
@@ -40,6 +44,8 @@ pub(super) enum Name {
     MinRevision,
     /// What to do for one who misses a key.
     OnMiss,
+    /// A list of patterns of channels.
+    Patterns,
     /// The version of the plan that an operator has seen.
     Plan,
     /// What listed keys begin with.
@@ -75,6 +81,7 @@ impl Name {
         match self {
             Self::After => "after",
             Self::By => "by",
+            Self::Channel | Self::Channels => "channel",
             Self::Consistency => "consistency",
             Self::Cursor => "cursor",
             Self::DryRun => "dry_run",
@@ -86,6 +93,7 @@ impl Name {
             Self::MaxStaleness => "max_staleness",
             Self::MinRevision => "min_revision",
             Self::OnMiss => "on_miss",
+            Self::Patterns => "pattern",
             Self::Plan => "plan",
             Self::Prefix => "prefix",
             Self::Prefix64 => "prefix64",
@@ -109,7 +117,8 @@ impl<'a> Query<'a> {
         for pair in uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = known_name(name, known)?;
-            if found.iter().any(|(other, _)| *other == name) {
+            let is_list = matches!(name, Name::Channels | Name::Patterns);
+            if !is_list && found.iter().any(|(other, _)| *other == name) {
                 let detail = format!("the parameter {} is there twice", name.as_str());
                 let hint = "send it once";
                 return Err(refused(
@@ -127,7 +136,12 @@ impl<'a> Query<'a> {
 
     /// Returns the value of a parameter.
     pub(super) fn get(&self, name: Name) -> Option<&str> {
-        self.0.iter().find(|(other, _)| *other == name).map(|(_, value)| &**value)
+        self.all(name).next()
+    }
+
+    /// Returns the values of a parameter that is a list.
+    pub(super) fn all(&self, name: Name) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(other, _)| *other == name).map(|(_, value)| &**value)
     }
 
     /// Returns how long the request may take.

@@ -84,3 +84,26 @@ fn watch_streams_resume_and_survive_their_node() {
     assert_eq!(printed.collect::<Vec<_>>(), ["put      s1  4  w/b"]);
     assert!(child.wait().unwrap().success());
 }
+
+#[test]
+fn messages_over_http_reach_subscribers_at_other_nodes() {
+    let cluster = Cluster::found("");
+    let target = "/v1/subscribe?channel=a&channel=b&pattern=c*";
+    let mut events = Events::open(&cluster.nodes[1], target, SERVER_SENT);
+    assert_eq!(events.next(&["type"]), json!(["subscribed"]));
+    let send = |method, target: &str| cluster.client(0).send(method, target, &[], b"1\n").unwrap();
+    for channel in ["a", "other", "b", "cd"] {
+        let answer = send("POST", &format!("/v1/publish?channel={channel}"));
+        assert_eq!(answer.json(), json!({ "local_subscribers": 0 }));
+    }
+    for (channel, pattern) in [("a", None), ("b", None), ("cd", Some("c*"))] {
+        assert_eq!(
+            events.next(&["channel", "pattern", "message"]),
+            json!([channel, pattern, "1\n"])
+        );
+    }
+    for query in [String::new(), format!("channel={}", "x".repeat(1_025))] {
+        assert_eq!(send("POST", &format!("/v1/publish?{query}")).code(), "bad-parameter");
+        assert_eq!(send("GET", &format!("/v1/subscribe?{query}")).code(), "bad-parameter");
+    }
+}

@@ -4,6 +4,7 @@
 
 pub mod bulk;
 pub mod cache;
+pub mod channel;
 pub mod cluster;
 pub mod command;
 pub mod duration;

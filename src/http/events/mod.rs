@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::Draining;
 use super::problem::unavailable;
 
+pub(super) mod channels;
 pub(super) mod watch;
 
 /// The media type of server-sent events.
@@ -40,6 +41,11 @@ enum Framing {
 trait Source: Send + 'static {
     /// Waits for the next chunk, or returns why there is none. Cancelling the call loses nothing.
     fn chunk(&mut self) -> impl Future<Output = Result<Vec<u8>, String>> + Send;
+
+    /// Whether the last chunk ended with a whole event.
+    fn is_between_events(&self) -> bool {
+        true
+    }
 
     /// Returns the last chunk.
     fn end(self, reason: String) -> Vec<u8>;
@@ -99,7 +105,9 @@ impl EventStream {
             let (mut stream, mut source) = open?;
             let chunk = tokio::select! {
                 biased;
-                () = stream.draining.begun() => Err("the node or the connection is closing".to_owned()),
+                () = stream.draining.begun(), if source.is_between_events() => {
+                    Err("the node or the connection is closing".to_owned())
+                }
                 chunk = source.chunk() => chunk,
             };
             Some(match chunk {

@@ -110,6 +110,7 @@ fn render() -> String {
         "security": [{}, { "token": [] }],
         "tags": [
             { "name": "keys", "description": "Keys and their values." },
+            { "name": "channels", "description": "Publish and subscribe." },
             { "name": "cluster", "description": "Nodes and shards, and changes of them." },
             { "name": "node", "description": "The node that is asked." },
         ],
@@ -168,6 +169,7 @@ fn tag(route: &Route) -> &'static str {
     match () {
         () if is_in(&KEYS) => "keys",
         () if is_in(&CLUSTER) => "cluster",
+        () if is_in(&["/v1/publish", "/v1/subscribe"]) => "channels",
         () => "node",
     }
 }

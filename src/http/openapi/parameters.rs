@@ -64,7 +64,20 @@ fn of_many() -> Value {
 
 /// Those that concern event streams.
 fn of_events() -> Value {
+    let channel = json!({ "type": "string", "maxLength": limits::CHANNEL_BYTES_MAX });
     json!({
+        "channel": {
+            "name": "channel", "in": "query", "required": true, "description": "The channel's name.",
+            "schema": channel,
+        },
+        "channels": {
+            "name": "channel", "in": "query", "description": "Names of channels.",
+            "schema": { "type": "array", "items": channel },
+        },
+        "patterns": {
+            "name": "pattern", "in": "query", "description": "Patterns of names, as in `PSUBSCRIBE`.",
+            "schema": { "type": "array", "items": channel },
+        },
         "after": query("after", POSITION, "The position of the last event that the client has."),
         "last_event_id": condition("last-event-id", POSITION, "The same as `after`, which it overrides."),
     })

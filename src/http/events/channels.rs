@@ -1,0 +1,272 @@
+//! `POST /v1/publish` and `GET /v1/subscribe`: the channels that Redis clients have, too.
+//!
+//! Subscribers share the bytes of a message, and each encodes it a chunk at a time: a thousand of them do not make a
+//! thousand copies of a large one.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use schemars::SchemaGenerator;
+use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind, PublishAnswer};
+use steadfast_cli::api::key::to_key64;
+use steadfast_cli::api::ops::text_or_base64;
+use steadfast_cli::api::problem::Problem;
+use steadfast_raft::limits;
+use steadfast_raft::node::Node;
+use steadfast_raft::node::channels::{Delivery, Interest, Subscriber, TooMany};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::{EventStream, Framing, Source};
+use crate::http::connection::Asker;
+use crate::http::list::bad_parameter;
+use crate::http::problem::{no_cluster, unavailable};
+use crate::http::query::{Name, Query};
+use crate::http::routes::{Answer, Body, Handled, Handler, Route};
+use crate::http::{App, auth, body, control};
+
+pub(in crate::http) const PUBLISH: Route = Route {
+    method: "POST",
+    path: "/v1/publish",
+    handler: Handler::Call(publish),
+    label: "publish",
+    is_open: false,
+    name: "publish",
+    summary: "Sends the body to the current subscribers of a channel, at most once.",
+    parameters: &["channel", "timeout"],
+    body: Body::Bytes,
+    answers: &[(200, "It is sent.", Answer::Json(SchemaGenerator::subschema_for::<PublishAnswer>))],
+    problems: &[400, 403, 408, 413, 415, 503],
+};
+
+pub(in crate::http) const SUBSCRIBE: Route = Route {
+    method: "GET",
+    path: "/v1/subscribe",
+    handler: Handler::Call(subscribe),
+    label: "subscribe",
+    is_open: false,
+    name: "subscribe",
+    summary: "Streams the messages of channels from now on, at most once.",
+    parameters: &["channels", "patterns"],
+    body: Body::None,
+    answers: &[(200, "Events.", Answer::Events(SchemaGenerator::subschema_for::<ChannelEvent>))],
+    problems: &[400, 503],
+};
+
+fn publish<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+    let (head, body) = request.into_parts();
+    Box::pin(async move {
+        auth::check_origin(&head.headers)?;
+        let query = Query::parse(&head.uri, &[Name::Channel, Name::Timeout])?;
+        let deadline = Instant::now() + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
+        let refuse = |detail| bad_parameter(detail, "POST /v1/publish?channel=news");
+        let channel =
+            query.get(Name::Channel).ok_or_else(|| refuse("no channel is named".into()))?;
+        body::check_length(&head.headers, limits::VALUE_BYTES_MAX)?;
+        app.node.cluster().ok_or_else(no_cluster)?;
+        let message = body::read(body, limits::VALUE_BYTES_MAX, deadline).await?;
+        let published = app.node.publish(Interest::Channel, channel.as_bytes(), &message).await;
+        let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;
+        Ok(control::json(StatusCode::OK, &PublishAnswer { local_subscribers }))
+    })
+}
+
+fn subscribe<'a>(app: &'a App, asker: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+    let (head, _body) = request.into_parts();
+    Box::pin(async move {
+        let query = Query::parse(&head.uri, &[Name::Channels, Name::Patterns])?;
+        let stream = EventStream::admit(&head.headers, &asker.draining)?;
+        let subscription = Subscription::open(&app.node, &query, stream.framing)?;
+        Ok(stream.respond(subscription.notice(ChannelEventKind::Subscribed, None), subscription))
+    })
+}
+
+struct Subscription {
+    subscriber: Subscriber,
+    /// Notified when the subscriber is too far behind.
+    dropped: Arc<Notify>,
+    framing: Framing,
+    unsent: Option<Payload>,
+}
+
+/// The rest of a message whose event has begun.
+struct Payload {
+    bytes: Bytes,
+    is_text: bool,
+}
+
+impl Subscription {
+    fn open(node: &Node, query: &Query<'_>, framing: Framing) -> Result<Self, Box<Problem>> {
+        let refuse =
+            |detail| bad_parameter(detail, "GET /v1/subscribe?channel=news&pattern=chat.*");
+        if query.get(Name::Channels).or(query.get(Name::Patterns)).is_none() {
+            return Err(refuse("neither a channel nor a pattern is named".to_owned()));
+        }
+        node.cluster().ok_or_else(no_cluster)?;
+        let dropped = Arc::new(Notify::new());
+        let notify = Arc::clone(&dropped);
+        let mut subscriber = node.subscriber(move || notify.notify_one());
+        for (name, interest) in
+            [(Name::Channels, Interest::Channel), (Name::Patterns, Interest::Pattern)]
+        {
+            let names = || query.all(name).map(str::as_bytes);
+            subscriber.check(interest, names()).map_err(|error| match error {
+                TooMany::Name(_) | TooMany::Each | TooMany::PatternsEach => {
+                    refuse(error.to_string())
+                }
+                TooMany::All => {
+                    let hint = "subscribe at another node";
+                    unavailable(
+                        "overloaded",
+                        "The node has too much to do",
+                        error.to_string(),
+                        hint,
+                    )
+                }
+            })?;
+            names().for_each(|name| subscriber.subscribe(interest, name));
+        }
+        Ok(Self { subscriber, dropped, framing, unsent: None })
+    }
+
+    fn notice(&self, kind: ChannelEventKind, reason: Option<String>) -> Vec<u8> {
+        self.framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
+    }
+
+    /// Takes the next message, and writes its event up to the opening quote of the payload. No message reaches the
+    /// client another way.
+    fn begin_message(&mut self, out: &mut Vec<u8>) -> Option<Payload> {
+        let Delivery { message, pattern } = self.subscriber.take(1).first()?;
+        let (channel, channel64) = text_or_base64(&message.channel);
+        let pattern = pattern.as_ref().map(|it| String::from_utf8_lossy(it).into_owned());
+        let event = ChannelEvent { channel, channel64, pattern, ..ChannelEvent::default() };
+        let object = serde_json::to_vec(&event).expect("an event has only strings");
+        let is_text = str::from_utf8(&message.payload).is_ok();
+        out.extend_from_slice(self.framing.delimiters().0);
+        out.extend_from_slice(object.strip_suffix(b"}").expect("it is an object"));
+        out.extend_from_slice(if is_text { b",\"message\":\"" } else { b",\"message64\":\"" });
+        Some(Payload { bytes: message.payload.clone(), is_text })
+    }
+
+    /// Encodes a chunk of the messages that wait. It is empty if none does.
+    fn encode_waiting(&mut self) -> Vec<u8> {
+        let mut chunk = Vec::new();
+        while chunk.len() < limits::EVENT_CHUNK_BYTES
+            && let Some(mut payload) = self.unsent.take().or_else(|| self.begin_message(&mut chunk))
+        {
+            payload.encode_piece(&mut chunk);
+            if payload.bytes.is_empty() {
+                chunk.extend_from_slice(b"\"}");
+                chunk.extend_from_slice(self.framing.delimiters().1);
+            } else {
+                self.unsent = Some(payload);
+            }
+        }
+        chunk
+    }
+}
+
+impl Payload {
+    /// Moves a piece into a JSON string: whole characters, or whole groups of three bytes for base64.
+    fn encode_piece(&mut self, out: &mut Vec<u8>) {
+        let mut piece = &self.bytes[..self.bytes.len().min(limits::EVENT_CHUNK_BYTES / 4 * 3)];
+        if self.is_text {
+            let text = piece.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+            let quoted = serde_json::to_vec(text).expect("text becomes JSON");
+            out.extend_from_slice(&quoted[1..quoted.len() - 1]);
+            piece = text.as_bytes();
+        } else {
+            out.extend_from_slice(to_key64(piece).as_bytes());
+        }
+        self.bytes = self.bytes.slice(piece.len()..);
+    }
+}
+
+impl Source for Subscription {
+    async fn chunk(&mut self) -> Result<Vec<u8>, String> {
+        loop {
+            let chunk = self.encode_waiting();
+            if !chunk.is_empty() {
+                return Ok(chunk);
+            }
+            tokio::select! {
+                biased;
+                () = self.dropped.notified() => {
+                    return Err("the client read too slowly and lost messages; subscribe again".into());
+                }
+                () = self.subscriber.told() => {}
+                () = sleep(limits::SUBSCRIBER_PING_INTERVAL) => {
+                    return Ok(self.notice(ChannelEventKind::Ping, None));
+                }
+            }
+        }
+    }
+
+    fn is_between_events(&self) -> bool {
+        self.unsent.is_none()
+    }
+
+    fn end(self, reason: String) -> Vec<u8> {
+        self.notice(ChannelEventKind::End, Some(reason))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::{HeaderMap, Uri};
+    use http_body_util::BodyExt;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::http::listener::{Draining, Phase};
+    use crate::resp::tests::with_node;
+
+    fn subscription(node: &Node) -> Subscription {
+        let uri = Uri::from_static("/?channel=news");
+        let query = Query::parse(&uri, &[Name::Channels]).unwrap();
+        Subscription::open(node, &query, Framing::Lines).unwrap()
+    }
+
+    #[test]
+    fn subscription_finishes_a_large_message_before_it_ends() {
+        with_node(1, async |node| {
+            for message in [vec![], "€\n\"é".repeat(20_000).into_bytes(), vec![255; 100_001]] {
+                let phase = watch::Sender::default();
+                let draining = Draining::new(phase.subscribe(), None);
+                let stream = EventStream::admit(&HeaderMap::new(), &draining).unwrap();
+                let mut body = stream.respond(Vec::new(), subscription(&node)).into_body();
+                node.publish(Interest::Channel, b"news", &message).await.unwrap();
+                let mut all = Vec::new();
+                while let Some(frame) = body.frame().await {
+                    let chunk = frame.unwrap().into_data().unwrap();
+                    assert!(chunk.len() < 3 * limits::EVENT_CHUNK_BYTES);
+                    all.extend_from_slice(&chunk);
+                    if !all.is_empty() {
+                        phase.send_replace(Phase::Draining);
+                    }
+                }
+                let mut lines = str::from_utf8(&all).unwrap().lines();
+                let mut next = || serde_json::from_str::<ChannelEvent>(lines.next().unwrap());
+                let (first, last) = (next().unwrap(), next().unwrap());
+                assert!((first.message, first.message64) == text_or_base64(&message));
+                assert_eq!(last.kind, ChannelEventKind::End);
+            }
+        });
+    }
+
+    #[test]
+    fn subscription_that_is_not_read_ends_with_a_reason() {
+        with_node(1, async |node| {
+            let mut subscription = subscription(&node);
+            assert_eq!(subscription.chunk().await.unwrap(), b"{\"type\":\"ping\"}\n");
+            let message = vec![7; limits::VALUE_BYTES_MAX];
+            for _ in 0..=limits::UNREAD_BYTES_MAX / message.len() {
+                node.publish(Interest::Channel, b"news", &message).await.unwrap();
+            }
+            assert!(subscription.chunk().await.unwrap_err().contains("too slowly"));
+        });
+    }
+}
