@@ -314,6 +314,8 @@ pub(super) const ROUTES: &[Route] = &[
         problems: &[400, 503],
     },
     events::watch::WATCH,
+    events::channels::PUBLISH,
+    events::channels::SUBSCRIBE,
     INCREMENT,
     Route {
         path: "/v1/incr",
