@@ -122,7 +122,7 @@ pub(super) const CONNECTION_COMMANDS: &[ConnectionCommand] = &[
         "CONFIG",
         CONNECTION.only("GET"),
         "GET|RESETSTAT|SET [...]",
-        "Returns settings that clients go by. SET changes maxmemory-policy for the whole cluster, and what counts as slow for as long as the node runs.",
+        "Returns settings that clients go by. SET changes maxmemory-policy and notify-keyspace-events for the whole cluster, and what counts as slow for as long as the node runs.",
     ),
     own("DBSIZE", READ, "", "Returns how many keys there are."),
     own("DISCARD", TRANSACTION, "", "Gives a transaction up."),

@@ -4,6 +4,7 @@
 
 pub mod bulk;
 pub mod cache;
+pub mod channel;
 pub mod cluster;
 pub mod command;
 pub mod duration;
@@ -23,6 +24,7 @@ pub mod slot;
 pub mod ttl;
 pub mod txn;
 pub mod users;
+pub mod watch;
 
 use std::time::Duration;
 

@@ -55,6 +55,7 @@ pub mod tls;
 pub mod token;
 pub mod txn;
 mod users;
+pub mod watch;
 
 #[cfg(test)]
 mod tests;

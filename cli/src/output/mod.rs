@@ -101,6 +101,8 @@ pub enum Output {
     Transferred(TransferAnswer),
     /// A snapshot was made.
     Snapshotted(SnapshotAnswer),
+    /// The results were printed as they came.
+    Streamed,
     /// Versions.
     Version {
         /// Of this program.
@@ -137,6 +139,7 @@ impl Output {
             | Self::Shard(_)
             | Self::Transferred(_)
             | Self::Snapshotted(_)
+            | Self::Streamed
             | Self::Version { .. } => Exit::Done,
         }
     }
@@ -183,7 +186,8 @@ Self::Access(access) => access.talk(),
             | Self::Shard(_)
             | Self::Transferred(_)
             | Self::Snapshotted(_)
-            | Self::Version { .. } => None,
+            | Self::Streamed
+| Self::Version { .. } => None,
         }
     }
 
@@ -193,6 +197,7 @@ Self::Access(access) => access.talk(),
             // The lines were the result, and are out.
             Format::Json if matches!(self, Self::Data(Data::Exported { file: None, .. })) => Ok(()),
             Format::Json if matches!(self, Self::Stopped(Stopped { file: None, .. })) => Ok(()),
+            Format::Json if matches!(self, Self::Streamed) => Ok(()),
             Format::Json => writeln!(out, "{}", self.json()),
             Format::Raw => out.write_all(&self.raw()),
             Format::Table => self.write_table(style, out),
@@ -201,7 +206,9 @@ Self::Access(access) => access.talk(),
 
     fn write_table(&self, style: Style, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Read { read: Read { found: None, .. }, meta: false, .. } => Ok(()),
+            Self::Read { read: Read { found: None, .. }, meta: false, .. } | Self::Streamed => {
+                Ok(())
+            }
             Self::Read { read, meta: true, .. } => writeln!(out, "{}", tables::meta(read)),
             Self::Read { read: Read { found: Some(found), .. }, .. } if style.terminal => {
                 let text = visible::text(&found.value);
@@ -255,6 +262,7 @@ Self::Access(access) => access.talk(),
             Self::Deleted { deleted, .. } => deleted.existed.to_string().into_bytes(),
             Self::Data(data) => data.raw(),
             Self::Access(access) => access.raw().into_bytes(),
+            Self::Streamed => Vec::new(),
             Self::Stopped(stopped) => stopped.raw(),
             Self::Membership(membership) => membership.raw(),
             Self::Founded { answer, .. } => answer.cluster.clone().into_bytes(),
@@ -302,6 +310,7 @@ Self::Access(access) => access.talk(),
             }
             Self::Data(data) => data.json(),
             Self::Access(access) => access.json(),
+            Self::Streamed => json!(null),
             Self::Stopped(stopped) => json!(stopped),
             Self::Membership(membership) => membership.json(),
             Self::Founded { answer, .. } => json!(answer),

@@ -3,6 +3,7 @@
 //! Each command declares a [`Permission`]. It is allowed on a key if one grant of the user has both the command
 //! and a prefix of the key: two roles together allow what each does, and nothing more.
 
+use super::keyspace::event::{KEYEVENT_PREFIX, KEYSPACE_PREFIX};
 use super::{OPERATION_PATHS, Operation, Run};
 use crate::command::Command;
 use crate::command::access::{Grant, Rights};
@@ -58,9 +59,6 @@ pub enum Denied {
 
 /// Commands of `@dangerous` besides those of administrators: they take long, or destroy much.
 const DANGEROUS: [&str; 6] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", "SORT_RO"];
-/// What the channels of keyspace notifications begin with: the key follows, or is the message.
-const KEYSPACE: &[u8] = b"__keyspace@0__:";
-const KEYEVENT: &[u8] = b"__keyevent@0__:";
 
 impl Permission {
     /// Reading a value, also over HTTP.
@@ -242,9 +240,9 @@ impl Rights {
 
     /// Whether a subscriber may get a message. A keyspace notification names a key, which it must be allowed to watch.
     pub fn may_receive(&self, channel: &[u8], payload: &[u8]) -> bool {
-        match channel.strip_prefix(KEYSPACE) {
+        match channel.strip_prefix(KEYSPACE_PREFIX) {
             Some(key) => self.covers(Need::Watch, key),
-            None if channel.starts_with(KEYEVENT) => self.covers(Need::Watch, payload),
+            None if channel.starts_with(KEYEVENT_PREFIX) => self.covers(Need::Watch, payload),
             None => self.covers(Need::Channel, channel),
         }
     }
@@ -253,7 +251,7 @@ impl Rights {
 /// Whether a channel, or the start of a pattern such as `__key*__:*`, is for keyspace notifications.
 fn is_notification(channel: &[u8]) -> bool {
     let is_of = |mark: &&[u8]| channel.starts_with(mark) || mark.starts_with(channel);
-    channel.starts_with(b"__key") && [KEYSPACE, KEYEVENT].iter().any(is_of)
+    channel.starts_with(b"__key") && [KEYSPACE_PREFIX, KEYEVENT_PREFIX].iter().any(is_of)
 }
 
 #[cfg(test)]

@@ -31,9 +31,15 @@ impl fmt::Debug for Caller {
     }
 }
 
+impl From<Denied> for Refusal {
+    fn from(denied: Denied) -> Self {
+        Self::Forbidden { why: denied.to_string() }
+    }
+}
+
 impl From<Denied> for RequestError {
     fn from(denied: Denied) -> Self {
-        Self::NotApplied(Refusal::Forbidden { why: denied.to_string() })
+        Self::NotApplied(denied.into())
     }
 }
 

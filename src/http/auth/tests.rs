@@ -2,6 +2,7 @@
 
 use http_body_util::BodyExt;
 use serde_json::Value;
+use steadfast_raft::node::channels::notifications::NotifyFlags;
 use tokio::sync::watch;
 
 use super::*;
@@ -52,6 +53,7 @@ fn example(route: &Route) -> (&'static str, &'static str) {
     match route.name {
         "put64" | "delete64" | "increment64" => ("?key64=YXBwOms", "{}"),
         "list" | "export" | "watch" => ("?prefix=app:", ""),
+        "publish" | "subscribe" => ("?channel=app:k", ""),
         "transact" => ("", r#"{"else": [{"delete": {"key": "app:k"}}]}"#),
         "command" => ("", r#"["DEL", "app:k"]"#),
         "mget" => ("", r#"{"keys": ["app:k"]}"#),
@@ -138,6 +140,39 @@ fn an_admin_deleted_before_its_body_comes_changes_nothing() {
         }));
         let request = Request::post("/v1/placement/pause").header(AUTHORIZATION, "Bearer admin");
         assert_eq!(Box::pin(app.answer(request.body(body).unwrap(), asker)).await.status(), 403);
+    });
+}
+
+#[test]
+fn streams_show_no_foreign_key_and_end_with_the_login() {
+    /// Reads a stream up to a word, or to its end.
+    async fn until(stream: &mut Response, word: &str) -> String {
+        let mut text = String::new();
+        while !text.contains(word)
+            && let Some(frame) = stream.frame().await
+        {
+            text += str::from_utf8(frame.unwrap().data_ref().unwrap()).unwrap();
+        }
+        text
+    }
+    with_connection(1, async |connection| {
+        connection.app.node.set_notify_flags(NotifyFlags::parse(b"KEA").unwrap()).await;
+        let mut watch = connection.begin(Some("writer"), "GET /v1/watch", "").await;
+        let mut messages =
+            connection.begin(Some("writer"), "GET /v1/subscribe?pattern=__key*", "").await;
+        for key in ["secret", "app:first"] {
+            connection.ask("admin", &format!("PUT /v1/kv/{key}"), "v").await;
+        }
+        for stream in [&mut watch, &mut messages] {
+            let seen = until(stream, "app:first").await;
+            assert!(seen.contains("app:first") && !seen.contains("secret"), "{seen}");
+        }
+        connection.ask("admin", "DELETE /v1/users/writer", "").await;
+        connection.ask("admin", "PUT /v1/kv/app:later", "v").await;
+        for stream in [&mut watch, &mut messages] {
+            let rest = until(stream, "app:later").await;
+            assert!(rest.contains("revoked") && !rest.contains("app:later"), "{rest}");
+        }
     });
 }
 

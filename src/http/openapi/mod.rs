@@ -18,6 +18,7 @@ use steadfast_cli::api::problem::{CONTENT_TYPE, Problem};
 mod headers;
 mod parameters;
 
+use super::events::EVENT_STREAM;
 use super::metrics::Format;
 use super::problem::codes::CODES;
 use super::routes::{Answer, Body, ROUTES, Route};
@@ -109,6 +110,7 @@ fn render() -> String {
         "security": [{}, { "token": [] }, { "password": [] }],
         "tags": [
             { "name": "keys", "description": "Keys and their values." },
+            { "name": "channels", "description": "Publish and subscribe." },
             { "name": "cluster", "description": "Nodes and shards, and changes of them." },
             { "name": "node", "description": "The node that is asked." },
         ],
@@ -147,7 +149,7 @@ fn refusal(status: u16, problem: &Value) -> Value {
 
 /// Returns what a route is about.
 fn tag(route: &Route) -> &'static str {
-    const KEYS: [&str; 8] = [
+    const KEYS: [&str; 9] = [
         "/v1/kv",
         "/v1/incr",
         "/v1/txn",
@@ -156,6 +158,7 @@ fn tag(route: &Route) -> &'static str {
         "/v1/batch",
         "/v1/export",
         "/v1/import",
+        "/v1/watch",
     ];
     const CLUSTER: [&str; 8] = [
         "/v1/users",
@@ -171,6 +174,7 @@ fn tag(route: &Route) -> &'static str {
     match () {
         () if is_in(&KEYS) => "keys",
         () if is_in(&CLUSTER) => "cluster",
+        () if is_in(&["/v1/publish", "/v1/subscribe"]) => "channels",
         () => "node",
     }
 }
@@ -209,6 +213,12 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
             Answer::Bytes => Some(json!({ "application/octet-stream": bytes })),
             Answer::Text => Some(json!({ "text/plain": text })),
             Answer::Lines => Some(json!({ NDJSON: bytes })),
+            Answer::Events(schema) => {
+                // OpenAPI 3.1 has no keyword for the items of a stream.
+                let mut stream = text.clone();
+                stream["x-itemSchema"] = schema(&mut schemas.answers).to_value();
+                Some(json!({ NDJSON: stream, EVENT_STREAM: stream }))
+            }
             Answer::Metrics => Some(json!({
                 Format::Prometheus.content_type(): text,
                 Format::OpenMetrics.content_type(): text,

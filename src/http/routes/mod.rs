@@ -56,6 +56,7 @@ pub(super) enum Answer {
     Lines,
     Text,
     Metrics,
+    Events(OfType),
     Json(OfType),
 }
 

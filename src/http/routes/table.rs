@@ -4,6 +4,7 @@ use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
 use steadfast_cli::api::bulk::ImportAnswer;
 use steadfast_cli::api::cache::{CacheView, TopKeys};
+use steadfast_cli::api::channel::{ChannelEvent, PublishAnswer};
 use steadfast_cli::api::cluster::{
     ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView,
     SnapshotAnswer, TransferAnswer, TransferRequest, Version,
@@ -17,10 +18,12 @@ use steadfast_cli::api::membership::{JoinRequest, Operation, Operations, Plan};
 use steadfast_cli::api::routing::Routing;
 use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_cli::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
+use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
 use steadfast_raft::data::access::Need;
 
 use super::{Answer, Body, Handled, Handler, Route};
 use crate::http::control::{cache, eviction, membership, users};
+use crate::http::events::{channels, watch};
 use crate::http::{App, bulk, control, kv, list, many};
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
@@ -263,6 +266,53 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         ],
         body: Body::None,
         answers: &[(200, "A page.", Answer::Json(SchemaGenerator::subschema_for::<ListAnswer>))],
+        problems: &[400, 503],
+    },
+    Route {
+        method: "GET",
+        path: WATCH_PATH,
+        handler: Handler::Call(watch::serve),
+        label: "watch",
+        need: Need::Watch,
+        name: "watch",
+        summary: "Streams the changes of keys, from now on or after a position.",
+        parameters: &["prefix", "prefix64", "after", "last_event_id", "timeout"],
+        body: Body::None,
+        answers: &[(200, "Events.", Answer::Events(SchemaGenerator::subschema_for::<WatchEvent>))],
+        problems: &[400, 503],
+    },
+    Route {
+        method: "POST",
+        path: "/v1/publish",
+        handler: Handler::Call(channels::publish),
+        label: "publish",
+        need: Need::Channel,
+        name: "publish",
+        summary: "Sends the body to the current subscribers of a channel, at most once.",
+        parameters: &["channel", "timeout"],
+        body: Body::Bytes,
+        answers: &[(
+            200,
+            "It is sent.",
+            Answer::Json(SchemaGenerator::subschema_for::<PublishAnswer>),
+        )],
+        problems: &[400, 403, 408, 413, 415, 503],
+    },
+    Route {
+        method: "GET",
+        path: "/v1/subscribe",
+        handler: Handler::Call(channels::subscribe),
+        label: "subscribe",
+        need: Need::Channel,
+        name: "subscribe",
+        summary: "Streams the messages of channels from now on, at most once.",
+        parameters: &["channels", "patterns"],
+        body: Body::None,
+        answers: &[(
+            200,
+            "Events.",
+            Answer::Events(SchemaGenerator::subschema_for::<ChannelEvent>),
+        )],
         problems: &[400, 503],
     },
     INCREMENT,

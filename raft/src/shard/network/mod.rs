@@ -346,6 +346,8 @@ where
         | Kind::Publish
         | Kind::Listeners
         | Kind::Room
+        | Kind::History
+        | Kind::NotifyFlags
         | Kind::Claim
         | Kind::Release
         | Kind::Found => {
