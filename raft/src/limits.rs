@@ -122,6 +122,8 @@ pub const HISTORY_ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 pub const WATCH_BACKFILLS_MAX: usize = 16;
 /// Shortest time between two wake-ups of a watch: under load it reads many entries at once.
 pub const WATCH_WAKE_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// That time is at least this for each watch of the node, so that all together wake up 4,000 times a second at most.
+pub const WATCH_WAKE_INTERVAL_EACH: Duration = Duration::from_micros(250);
 /// Time without events after which a watch reports its position.
 pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before the replicas of a shard are asked again, when none has answered.

@@ -59,7 +59,7 @@ impl Client {
         }
         let call = &Call::new(Method::GET, target);
         let open = |endpoint: String| async move {
-            let body = self.stream_from(&endpoint, call).await;
+            let body = self.stream_from(&endpoint, call).await.map_err(skip_old_release);
             let body = body.inspect_err(|_error| self.seen.silent(&endpoint))?;
             let mut connection = Connection { endpoint, body, buffer: BytesMut::new() };
             let first = connection.next().await?;
@@ -135,6 +135,17 @@ impl Connection {
     }
 }
 
+/// Has the next endpoint tried where a node has no watches yet, as in a rolling upgrade.
+fn skip_old_release(error: ClientError) -> ClientError {
+    if let ClientError::Problem { endpoint, problem, .. } = &error
+        && problem.status == 404
+    {
+        let why = "its release has no watches; upgrade it".to_owned();
+        return ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
+    }
+    error
+}
+
 /// Takes the first line, if it is complete.
 fn take_event(buffer: &mut BytesMut) -> Result<Option<WatchEvent>, String> {
     match buffer.iter().position(|byte| *byte == b'\n') {
@@ -152,7 +163,7 @@ mod tests {
 
     #[test]
     fn watch_events_are_read_wherever_the_stream_is_split() {
-        let lines = "{\"type\":\"put\",\"key\":\"é\\n\",\"position\":\"p\"}\n".repeat(3);
+        let lines = "{\"type\":\"put\",\"key\":\"\u{e9}\\n\",\"position\":\"p\"}\n".repeat(3);
         for size in 1..lines.len() {
             let (mut buffer, mut keys) = (BytesMut::new(), Vec::new());
             for chunk in lines.as_bytes().chunks(size) {
@@ -161,7 +172,7 @@ mod tests {
                     keys.extend(event.key);
                 }
             }
-            assert_eq!(keys, ["é\n"; 3]);
+            assert_eq!(keys, ["\u{e9}\n"; 3]);
         }
         assert!(take_event(&mut BytesMut::from("null\n")).is_err());
         assert!(take_event(&mut BytesMut::zeroed(EVENT_BYTES_MAX + 1)).is_err());

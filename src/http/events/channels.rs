@@ -233,7 +233,9 @@ mod tests {
     #[test]
     fn subscription_finishes_a_large_message_before_it_ends() {
         with_node(1, async |node| {
-            for message in [vec![], "€\n\"é".repeat(20_000).into_bytes(), vec![255; 100_001]] {
+            for message in
+                [vec![], "\u{20ac}\n\"\u{e9}".repeat(20_000).into_bytes(), vec![255; 100_001]]
+            {
                 let phase = watch::Sender::default();
                 let draining = Draining::new(phase.subscribe(), None);
                 let stream = EventStream::admit(&HeaderMap::new(), &draining).unwrap();

@@ -467,12 +467,14 @@ mod tests {
     use std::path::Path;
 
     /// Words of other meaning that look like codes.
-    const OTHERS: [&str; 7] = [
+    const OTHERS: [&str; 9] = [
         "no-store",
         "no-cache",
         "content-type",
         "cache-control",
         "same-origin",
+        "last-event-id",
+        "x-accel-buffering",
         "sec-fetch-site",
         "steadfast-route",
     ];

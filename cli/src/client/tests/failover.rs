@@ -147,3 +147,18 @@ async fn calls_can_be_spawned() {
     check(client.export(b"", None));
     check(client.nodes());
 }
+
+#[tokio::test]
+async fn watch_resumes_after_a_torn_event_and_skips_old_nodes() {
+    let stream = |rest| {
+        let first = r#"{"type":"progress","position":"p1"}"#;
+        String::leak(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{first}\n{rest}"))
+    };
+    let torn = node(stream("{\"type\":\"progress\",\"position\":\"p2\"}\n{\"type\":")).await;
+    let old = node(problem("404 Not Found", "no-such-route", "not_applied")).await;
+    let next = node(stream("{\"type\":\"gap\",\"position\":\"p3\"}\n")).await;
+    let client = client(&[&torn.endpoint, &old.endpoint, &next.endpoint]);
+    let mut watch = client.watch(b"", None).await.unwrap();
+    assert_eq!(watch.next().await.unwrap().position, "p3");
+    assert!(next.last().contains("after=p2"), "{}", next.last());
+}

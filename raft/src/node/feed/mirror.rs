@@ -8,21 +8,28 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
+use crate::limits;
 use crate::node::Inner;
+use crate::runtime;
 use crate::shard::history::{Cursor, History, Page};
 use crate::types::ShardId;
-use crate::{limits, runtime};
 
 /// What the watches of a node share.
 #[derive(Debug)]
 pub(in crate::node) struct Mirrors {
     by_shard: Mutex<BTreeMap<ShardId, Weak<Mirror>>>,
     backfills: Semaphore,
+    /// Each watch holds a clone, so that they can be counted.
+    pub(super) watches: Arc<()>,
 }
 
 impl Default for Mirrors {
     fn default() -> Self {
-        Self { by_shard: Mutex::default(), backfills: Semaphore::new(limits::WATCH_BACKFILLS_MAX) }
+        Self {
+            by_shard: Mutex::default(),
+            backfills: Semaphore::new(limits::WATCH_BACKFILLS_MAX),
+            watches: Arc::default(),
+        }
     }
 }
 

@@ -12,13 +12,15 @@
 //! 2. A new watch yields every write that begins after it was opened, and none that was acknowledged before.
 //! 3. A watch pulls. Between two calls it holds one page, and nothing that others wait for.
 //! 4. A watch that cannot follow a shard fails instead of staying silent.
+//! 5. Watches read in rounds, which get longer the more watches there are: their wake-ups have a bounded rate,
+//!    however many entries are applied.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{select_all, try_join_all};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::api::Refusal;
 use super::{Inner, Node};
@@ -70,8 +72,10 @@ pub struct Watch {
     current: usize,
     /// What is left of that read.
     page: Page,
-    /// When it last woke up.
-    woken: Instant,
+    /// When its next round may begin.
+    next_round: Instant,
+    /// Counts the watches of the node.
+    watches: Arc<()>,
 }
 
 #[derive(Debug)]
@@ -79,6 +83,8 @@ struct Followed {
     shard: ShardId,
     /// All before it has been yielded.
     cursor: Cursor,
+    /// Whether this round has read it to its end.
+    is_read: bool,
     /// Keeps the mirror running while no replica here will do.
     mirror: Option<Arc<Mirror>>,
 }
@@ -111,11 +117,12 @@ impl Watch {
         let cluster = inner.directory.member().ok_or(Refusal::NoCluster)?.cluster;
         let follow = |shard| async move {
             let cursor = inner.feed_head(shard, deadline).await?;
-            Ok::<_, Refusal>(Followed { shard, cursor, mirror: None })
+            Ok::<_, Refusal>(Followed { shard, cursor, is_read: false, mirror: None })
         };
         let shards = try_join_all(shards.iter().copied().map(follow)).await?;
-        let (inner, page, woken) = (Arc::clone(inner), Page::default(), Instant::now());
-        Ok(Self { inner, cluster, prefix, shards, current: 0, page, woken })
+        let watches = Arc::clone(&inner.mirrors.watches);
+        let (inner, page, next_round) = (Arc::clone(inner), Page::default(), Instant::now());
+        Ok(Self { inner, cluster, prefix, shards, current: 0, page, next_round, watches })
     }
 
     /// Moves a new watch back to a position. One from the future would skip events, and is refused.
@@ -162,12 +169,15 @@ impl Watch {
 
     /// Reads a page of the next shard that has one, or else waits until one has.
     async fn read_page(&mut self, deadline: Instant) -> Result<(), Stalled> {
+        if self.next_round <= Instant::now() {
+            self.begin_round();
+        }
         let mut idle = Vec::new();
         for step in 1..=self.shards.len() {
             let at = (self.current + step) % self.shards.len();
             let history = self.shards[at].history(&self.inner)?;
-            let Followed { shard, cursor, .. } = self.shards[at];
-            if history.end() <= cursor {
+            let Followed { shard, cursor, is_read, .. } = self.shards[at];
+            if is_read || history.end() <= cursor {
                 idle.push((history, cursor));
                 continue;
             }
@@ -176,15 +186,25 @@ impl Watch {
                 let older = self.inner.backfill(shard, cursor, &self.prefix).await;
                 page = older.filter(|older| older.start < page.start).unwrap_or(page);
             }
+            self.shards[at].is_read = history.end() <= page.end;
             (self.current, self.page) = (at, page);
             return Ok(());
         }
-        sleep_until(self.woken + limits::WATCH_WAKE_INTERVAL_MIN).await;
+        sleep_until(self.next_round).await;
         let waits = idle.iter().map(|(history, cursor)| Box::pin(history.passed(*cursor)));
-        if timeout_at(deadline, select_all(waits)).await.is_ok() {
-            self.woken = Instant::now();
+        tokio::select! {
+            biased;
+            _first = select_all(waits) => {}
+            () = sleep_until(deadline) => {}
         }
         Ok(())
+    }
+
+    fn begin_round(&mut self) {
+        let watches = u32::try_from(Arc::strong_count(&self.watches)).unwrap_or(u32::MAX);
+        let length = limits::WATCH_WAKE_INTERVAL_EACH.saturating_mul(watches);
+        self.next_round = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
+        self.shards.iter_mut().for_each(|followed| followed.is_read = false);
     }
 }
 

@@ -55,7 +55,7 @@ mod tests {
             assert_eq!(parse(ClusterId(8), &text), None);
             let (at, mut damaged) = (random.random_range(0..text.len()), text.clone());
             assert_eq!(parse(ClusterId(7), &text[..at]), None);
-            let other = ["", "-", ".", "+", "0", "ff", "é"].choose(&mut random).unwrap();
+            let other = ["", "-", ".", "+", "0", "ff", "\u{e9}"].choose(&mut random).unwrap();
             damaged.replace_range(at..=at, other);
             assert_eq!(parse(ClusterId(7), &damaged).is_some(), damaged == text, "{damaged}");
         }

@@ -122,3 +122,19 @@ fn watch_refuses_a_position_from_the_future() {
         assert_eq!(ahead.await.err(), Some(WatchError::BadPosition));
     });
 }
+
+#[test]
+fn watches_wake_up_less_often_when_they_are_many() {
+    with_hosts(1, |hosts, _fabric| async move {
+        founded(&hosts).await;
+        let mut watches =
+            futures_util::future::join_all((0..1_000).map(|_| open(&hosts[0], None))).await;
+        drain(&mut watches[0]).await;
+        let started = Instant::now();
+        for _ in 0..3 {
+            let written = write(&hosts[0], "w/a").await;
+            assert_eq!(watches[0].next().await.unwrap().map(show), Some(written));
+        }
+        assert!(2 * 1_000 * limits::WATCH_WAKE_INTERVAL_EACH <= started.elapsed());
+    });
+}
