@@ -47,7 +47,7 @@ pub struct Line {
     /// The base64url of the value, where it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
-    /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream` or `zset`.
+    /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream`, `zset` or `MBbloom--`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
     /// Its items: of a hash fields and values by turns, of a sorted set members and scores.

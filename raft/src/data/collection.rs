@@ -5,12 +5,13 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 
+use super::bloom::{self, Bloom};
 use super::hash::{END_MAX, Hash};
 use super::list::List;
 use super::map::Pair;
 use super::sequence::{Item, Sequence};
 use super::set::Set;
-use super::stream::Stream;
+use super::stream::{self, Stream};
 use super::zset::{Scored, SortedSet};
 use crate::command::codec::DecodeError;
 use crate::command::codec::fields::{get_option, get_value, put_option, put_value_bytes};
@@ -39,6 +40,8 @@ pub enum Kind {
     SortedSet = 4,
     /// Entries in the order of their ids, and groups that read them.
     Stream = 5,
+    /// A Bloom filter.
+    Bloom = 6,
 }
 
 /// What a key holds that is no plain bytes. It is never empty where it is stored.
@@ -54,6 +57,8 @@ pub enum Collection {
     SortedSet(SortedSet),
     /// Entries in the order of their ids, and groups that read them.
     Stream(Stream),
+    /// A Bloom filter.
+    Bloom(Bloom),
 }
 
 /// What a key holds.
@@ -75,8 +80,15 @@ pub enum Held {
 }
 
 impl Kind {
-    const ALL: [Self; 6] =
-        [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream];
+    const ALL: [Self; 7] = [
+        Self::String,
+        Self::Hash,
+        Self::List,
+        Self::Set,
+        Self::SortedSet,
+        Self::Stream,
+        Self::Bloom,
+    ];
 
     /// Returns its name, as Redis has it.
     pub fn name(self) -> &'static str {
@@ -87,6 +99,16 @@ impl Kind {
             Self::Set => "set",
             Self::SortedSet => "zset",
             Self::Stream => "stream",
+            Self::Bloom => "MBbloom--",
+        }
+    }
+
+    /// Whether an export can have this item: those of streams and filters have a format.
+    pub fn accepts(self, item: &[u8]) -> bool {
+        match self {
+            Self::Stream => stream::is_record(item),
+            Self::Bloom => bloom::is_record(item),
+            Self::String | Self::Hash | Self::List | Self::Set | Self::SortedSet => true,
         }
     }
 
@@ -145,6 +167,7 @@ impl Collection {
             Kind::Set => Self::Set(Set::default()),
             Kind::SortedSet => Self::SortedSet(SortedSet::default()),
             Kind::Stream => Self::Stream(Stream::default()),
+            Kind::Bloom => Self::Bloom(Bloom::default()),
         })
     }
 
@@ -156,6 +179,7 @@ impl Collection {
             Self::Set(_) => Kind::Set,
             Self::SortedSet(_) => Kind::SortedSet,
             Self::Stream(_) => Kind::Stream,
+            Self::Bloom(_) => Kind::Bloom,
         }
     }
 
@@ -205,6 +229,7 @@ impl Collection {
             Self::Set(set) => set.entries(),
             Self::SortedSet(set) => set.by_score(),
             Self::Stream(stream) => stream.records(),
+            Self::Bloom(filter) => filter.records(),
         }
     }
 
@@ -228,7 +253,7 @@ impl Collection {
             Self::Hash(hash) => hash
                 .ends()
                 .map_or(0, |ends| OVERHEAD_BYTES + by_name(ends) + counted(ends.by_score())),
-            Self::List(_) | Self::Set(_) | Self::Stream(_) => 0,
+            Self::List(_) | Self::Set(_) | Self::Stream(_) | Self::Bloom(_) => 0,
         };
         OVERHEAD_BYTES + more + counted(self.entries())
     }
@@ -241,6 +266,7 @@ impl Collection {
             Self::Set(set) => set.take_changed(),
             Self::SortedSet(set) => set.take_changed(),
             Self::Stream(stream) => stream.take_changed(),
+            Self::Bloom(filter) => filter.take_changed(),
         }
     }
 
@@ -254,11 +280,11 @@ impl Collection {
     ///
     /// ```text
     ///   hash  option end u64, if one of its fields has any | field | value
-    ///   list  item       set  member       zset  score f64 | member       stream  record
+    ///   list  item       set  member       zset  score f64 | member       stream, filter  record
     /// ```
     pub fn put_item(&self, out: &mut BytesMut, entry: Item<'_>) {
         match self {
-            Self::List(_) | Self::Stream(_) => put_value_bytes(out, entry.bytes()),
+            Self::List(_) | Self::Stream(_) | Self::Bloom(_) => put_value_bytes(out, entry.bytes()),
             Self::Hash(hash) => {
                 let Pair { name, value } = Pair::of(entry);
                 if hash.ends().is_some() {
@@ -319,6 +345,7 @@ impl Collection {
                     && behind(set.below(score, member.as_bytes()), set.len())
             }
             Self::Stream(stream) => stream.load(get_value(input)?.as_bytes()),
+            Self::Bloom(filter) => filter.load(get_value(input)?.as_bytes()),
         })
     }
 }

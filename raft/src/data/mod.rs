@@ -29,6 +29,7 @@ use crate::limits;
 use crate::types::{Key, LogTime, Revision, Slot};
 
 pub mod args;
+pub mod bloom;
 pub mod collection;
 pub mod given;
 pub mod hash;
@@ -254,6 +255,17 @@ pub const OPERATIONS: &[&Operation] = &[
     &stream::info::XINFO,
     &stream::parts::XLOAD,
     &key::lease::MISSLEASE,
+    &string::hyperloglog::PFADD,
+    &string::hyperloglog::PFCOUNT,
+    &bloom::add::BF_RESERVE,
+    &bloom::add::BF_ADD,
+    &bloom::add::BF_MADD,
+    &bloom::add::BF_INSERT,
+    &bloom::add::BF_LOAD,
+    &bloom::get::BF_EXISTS,
+    &bloom::get::BF_MEXISTS,
+    &bloom::get::BF_CARD,
+    &bloom::get::BF_INFO,
 ];
 
 /// Longest name of an operation.
@@ -331,7 +343,7 @@ pub enum Run {
     Read(fn(&mut Args<'_>) -> Result<Read, Failure>),
     /// It may write: a value more than its words have, at most.
     Write(fn(&mut Args<'_>) -> Result<Write, Failure>),
-    /// It may write what other keys hold, or what its words have packed. Nobody can say how much before.
+    /// It may write far more than its words: what other keys hold, what the words have packed, or whole blocks.
     Copy(fn(&mut Args<'_>) -> Result<Write, Failure>),
     /// It asks for a script, of which the log has only what it did: see [`script`].
     Script(fn(&mut Args<'_>) -> Result<(), Failure>),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::bloom::Bloom;
 use super::collection::{Collection, Content, Held, Kind};
 use super::hash::Hash;
 use super::list::List;
@@ -97,7 +98,7 @@ macro_rules! collections {
     )*};
 }
 
-collections! { Hash List Set SortedSet Stream }
+collections! { Hash List Set SortedSet Stream Bloom }
 
 impl Stored {
     /// Copies a key and plain bytes into one piece of memory.

@@ -51,7 +51,7 @@ pub const RANDOMKEY: Operation = Operation {
 pub const TYPE: Operation = Operation {
     name: "TYPE",
     words: "key",
-    summary: "Returns the type of what is stored under a key: string, hash, list, set, zset, or none.",
+    summary: "Returns the type of what is stored under a key: string, hash, list, set, zset, stream, MBbloom-- for a Bloom filter, or none.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;

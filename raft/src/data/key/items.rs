@@ -46,6 +46,10 @@ pub const ITEMS: Operation = Operation {
                     let score = |it: Item<'_>| Some(Output::Number(score(it)));
                     shown(set.by_name().scan(place, count, bytes), |_| true, score)
                 }
+                Collection::Bloom(filter) => {
+                    let (parts, next) = filter.part(place, count, bytes);
+                    (parts.into_iter().map(|it| Output::Bytes(it.to_bytes())).collect(), next)
+                }
                 Collection::Stream(stream) => {
                     let (parts, next) = stream.part(place, count, bytes);
                     (parts.into_iter().map(|it| Output::Bytes(it.to_bytes())).collect(), next)

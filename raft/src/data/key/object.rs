@@ -96,5 +96,6 @@ fn encoding(stored: &Stored) -> &'static str {
         Collection::SortedSet(set) if is_packed(set.by_name()) => "listpack",
         Collection::SortedSet(_) => "skiplist",
         Collection::Stream(_) => "stream",
+        Collection::Bloom(_) => "raw",
     }
 }

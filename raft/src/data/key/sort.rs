@@ -189,7 +189,9 @@ impl Sort {
             Collection::SortedSet(set) => {
                 set.range(0..set.len()).map(|it| it.member.to_bytes()).collect()
             }
-            Collection::Hash(_) | Collection::Stream(_) => return Err(WRONG_TYPE.into()),
+            Collection::Hash(_) | Collection::Stream(_) | Collection::Bloom(_) => {
+                return Err(WRONG_TYPE.into());
+            }
         };
         if !any_order {
             let weighed = items.into_iter().map(|item| weigh(view, by, alpha, item));

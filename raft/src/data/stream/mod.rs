@@ -247,7 +247,7 @@ fn record_of(id: Id, fields: &[Bytes]) -> Vec<u8> {
 }
 
 /// Whether these bytes are a record, as one who reads them expects.
-fn is_record(record: &[u8]) -> bool {
+pub(super) fn is_record(record: &[u8]) -> bool {
     /// Whether there are texts, and so many bytes behind them.
     fn are_texts(mut bytes: &[u8], count: usize, behind: usize) -> bool {
         for _ in 0..count {

@@ -7,6 +7,7 @@ pub mod count;
 pub mod get;
 pub mod getdel;
 pub mod getex;
+pub mod hyperloglog;
 pub mod increment;
 pub mod lcs;
 pub mod put;

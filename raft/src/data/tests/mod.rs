@@ -36,7 +36,9 @@ const NUMBERS: &str = "1 DELPREFIX, 2 EXPIRE, 3 PEXPIRE, 4 EXPIREAT, 5 PEXPIREAT
      172 GEOSEARCHSTORE, \
      173 XADD, 174 XTRIM, 175 XDEL, 176 XSETID, 177 XLEN, 178 XRANGE, 179 XREVRANGE, \
      180 XREAD, 181 XREADGROUP, 182 XUNREAD, 183 XGROUP, 184 XACK, 185 XPENDING, \
-     186 XCLAIM, 187 XAUTOCLAIM, 188 XINFO, 189 XLOAD, 190 MISSLEASE";
+     186 XCLAIM, 187 XAUTOCLAIM, 188 XINFO, 189 XLOAD, 190 MISSLEASE, 191 PFADD, 192 PFCOUNT, \
+     193 BF.RESERVE, 194 BF.ADD, 195 BF.MADD, 196 BF.INSERT, 197 BF.LOAD, 198 BF.EXISTS, \
+     199 BF.MEXISTS, 200 BF.CARD, 201 BF.INFO";
 
 #[test]
 fn operations_keep_their_numbers() {
@@ -61,6 +63,13 @@ fn the_manual_lists_all_operations() {
         format!("| `{}` | {words} | {} |\n", it.name, it.summary)
     };
     let table: String = listed.iter().map(row).collect();
-    let manual = include_str!("../../../../docs/redis.md");
-    assert!(manual.contains(&table), "docs/redis.md must have this table:\n{table}");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/redis.md");
+    let mut manual = std::fs::read_to_string(path).unwrap();
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|it| it == "1") {
+        let heading = "| Command | Words | |\n|---|---|---|\n";
+        let start = manual.find(heading).unwrap() + heading.len();
+        manual.replace_range(start..=start + manual[start..].find("\n\n").unwrap(), &table);
+        std::fs::write(path, &manual).unwrap();
+    }
+    assert!(manual.contains(&table), "UPDATE_GOLDENFILES=1 updates the table in docs/redis.md");
 }

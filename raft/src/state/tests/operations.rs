@@ -28,7 +28,8 @@ fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
         let tried = (0..2_000).map(|_| Call { operation: number, words: words(operation, random) });
         calls.extend(tried.filter(|call| data::check(call).is_ok()).take(10));
         // These want what was dumped.
-        let is_met = before < calls.len() || ["RESTORE", "XLOAD"].contains(&operation.name);
+        let is_met =
+            before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
         assert!(is_met, "chance finds no words for {}", operation.name);
     }
     calls
@@ -73,6 +74,7 @@ fn parts(words: &'static str) -> (Vec<&'static str>, &'static str, Vec<&'static 
 fn word(place: &'static str, random: &mut StdRng) -> &'static str {
     let choices: Vec<&str> = match place {
         "numkeys" | "numfields" => vec!["1"],
+        "error_rate" => vec!["0.1", "1e-9"],
         _ if place.starts_with("key") || place.ends_with("key") => KEYS.to_vec(),
         _ if place.starts_with(|c: char| c.is_ascii_uppercase()) => place.split('|').collect(),
         _ => WORDS.to_vec(),

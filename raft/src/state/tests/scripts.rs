@@ -71,6 +71,7 @@ macro_rules! scripts {
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/state/scripts");
 
 scripts! {
+    bloom,
     collections,
     conditions,
     delete,
@@ -78,6 +79,7 @@ scripts! {
     expiry_bounded,
     expiry_by_log_time,
     expiry_of_fields,
+    hyperloglog,
     increment,
     lua,
     many_commands,
@@ -465,7 +467,7 @@ fn show_stored(name: &str, stored: &Stored) -> String {
 fn show_item(collection: &Collection, entry: Item<'_>) -> String {
     let text = |item: Item<'_>| item.bytes().escape_ascii().to_string();
     match collection {
-        Collection::List(_) | Collection::Stream(_) => text(entry),
+        Collection::List(_) | Collection::Stream(_) | Collection::Bloom(_) => text(entry),
         Collection::Hash(hash) => {
             let Pair { name, value } = Pair::of(entry);
             let end = show_until(hash.end(name.bytes()));

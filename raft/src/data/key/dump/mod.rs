@@ -17,6 +17,7 @@ use crc::{CRC_64_REDIS, Crc};
 
 use crate::command::call::Output;
 use crate::data::args::{MILLISECOND, Moment, SYNTAX_ERROR};
+use crate::data::bloom::Bloom;
 use crate::data::collection::{Collection, Content};
 use crate::data::hash::{END_MAX, Hash};
 use crate::data::keyspace::counted_bytes;
@@ -46,6 +47,8 @@ const LIST: u8 = 1;
 const SET: u8 = 2;
 const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
+/// A Bloom filter, as a list of its records. Redis has no such type, and refuses it.
+const BLOOM: u8 = 200;
 const HASH_WITH_ENDS: u8 = 24;
 /// The first version that has those.
 const VERSION_OF_ENDS: u16 = 12;
@@ -127,6 +130,7 @@ fn dumped(stored: &Stored) -> Vec<u8> {
                 Collection::Hash(_) => HASH,
                 Collection::SortedSet(_) => SORTED_SET,
                 Collection::Stream(_) => stream::SECOND,
+                Collection::Bloom(_) => BLOOM,
             });
             // Of what a stream has, there are several numbers.
             if !matches!(collection, Collection::Stream(_)) {
@@ -154,7 +158,9 @@ fn put_hash_with_ends(out: &mut Vec<u8>, hash: &Hash) {
 
 fn put_items(out: &mut Vec<u8>, collection: &Collection) {
     match collection {
-        Collection::List(list) => list.iter().for_each(|item| put_string(out, item.bytes())),
+        Collection::List(_) | Collection::Bloom(_) => {
+            collection.entries().iter().for_each(|item| put_string(out, item.bytes()));
+        }
         Collection::Set(set) => set.iter().for_each(|it| put_string(out, it.name.bytes())),
         Collection::Hash(hash) => {
             for Pair { name, value } in hash.fields().iter() {
@@ -230,6 +236,13 @@ fn collection(kind: u8, input: &mut &[u8]) -> Option<Collection> {
                 (!score.is_nan() && set.set(&member, score).is_none()).then_some(())?;
             }
             set.into()
+        }
+        BLOOM => {
+            let mut filter = Bloom::default();
+            for _ in 0..length(input)? {
+                filter.load(&string(input)?).then_some(())?;
+            }
+            filter.into()
         }
         HASH_WITH_ENDS => {
             let (first, mut hash) = (input.try_get_u64_le().ok()?, Hash::default());

@@ -165,3 +165,16 @@ proptest! {
         drop(restored(&payload));
     }
 }
+
+#[test]
+fn bloom_filters_are_restored_as_they_were_dumped() {
+    let mut filter = Bloom::default();
+    assert!(filter.load(&bytes("000000000000000000000000000000050002070000000000000001")));
+    assert!(filter.load(&[bytes("0001000000000000"), vec![7; 64]].concat()));
+    assert_eq!(round_trip(filter.clone().into()), Ok(Content::Collection(filter.into())));
+}
+
+fn round_trip(collection: Collection) -> Result<Content, Failure> {
+    let key = Key::try_from(Bytes::from("k")).unwrap();
+    restored(&dumped(&Stored::collected(&key, collection, Revision(1), None)))
+}
