@@ -43,7 +43,7 @@ pub(crate) fn put_lines<E>(
 
 fn put_words(out: &mut Vec<Word>, kind: Kind, entry: Item<'_>) {
     match kind {
-        Kind::String | Kind::List | Kind::Stream => out.push(Word::of(entry.bytes())),
+        Kind::String | Kind::List | Kind::Stream | Kind::Bloom => out.push(Word::of(entry.bytes())),
         Kind::Hash => {
             let Pair { name, value } = Pair::of(entry);
             out.extend([name, value].map(|it| Word::of(it.bytes())));

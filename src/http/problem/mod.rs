@@ -122,6 +122,7 @@ pub(super) fn wrong_type(kind: api::Kind) -> Box<Problem> {
         api::Kind::Set => ("a set", "SMEMBERS KEY"),
         api::Kind::SortedSet => ("a sorted set", "ZRANGE KEY 0 99 WITHSCORES"),
         api::Kind::Stream => ("a stream", "XRANGE KEY 0 + COUNT 100"),
+        api::Kind::Bloom => ("a Bloom filter", "BF.INFO KEY"),
     };
     let words = command.split(' ').map(|word| format!("\"{word}\"")).collect::<Vec<_>>();
     let words = words.join(", ");

@@ -234,12 +234,15 @@ impl Items {
     ) -> Result<Self, String> {
         let collects = |kind: &Kind| *kind != Kind::String;
         let kind = Kind::named(kind).filter(collects);
-        let kind = kind.ok_or("its type is none of hash, list, set, stream and zset")?;
+        let kind = kind.ok_or("its type is none of hash, list, set, stream, zset and MBbloom--")?;
         let bytes = |word: &Word| word.to_bytes().map(Bytes::from).ok_or("an item is no text");
         let bytes = items.iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
         let is_long = |item: &Bytes| limits::VALUE_BYTES_MAX < item.len();
         if bytes.iter().any(is_long) {
             return Err(format!("an item is longer than {} bytes", limits::VALUE_BYTES_MAX));
+        }
+        if !bytes.iter().all(|item| kind.accepts(item)) {
+            return Err(format!("an item is not part of an exported {}", kind.name()));
         }
         let width = if matches!(kind, Kind::Hash | Kind::SortedSet) { 2 } else { 1 };
         if bytes.is_empty() || !bytes.len().is_multiple_of(width) {
@@ -271,6 +274,7 @@ impl Items {
             Kind::Set => b"SADD",
             Kind::SortedSet => b"ZADD",
             Kind::Stream => b"XLOAD",
+            Kind::Bloom => b"BF.LOAD",
         };
         let call = |items: &mut Vec<Bytes>, end: u64| {
             let mut words = vec![Bytes::copy_from_slice(key.as_bytes())];

@@ -542,6 +542,7 @@ mod tests {
         let half = "v".repeat(1 << 20);
         let long = format!(r#"{{"key": "a", "type": "hash", "items": ["{half}", "{half}"]}}"#);
         refused_line(&long, "bad-line", "bytes in all");
+        refused_line(r#"{"key": "a", "type": "stream", "items": ["a"]}"#, "bad-line", "not part");
         refused_line("[]", "bad-line", "no JSON object");
         refused_line(r#"{"key": "a", "valu"#, "bad-line", "EOF");
         refused_line(r#"{"key": "a", "value": "1", "ttl": "5s"}"#, "bad-line", "ttl");
