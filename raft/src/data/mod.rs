@@ -266,6 +266,7 @@ pub const OPERATIONS: &[&Operation] = &[
     &bloom::get::BF_MEXISTS,
     &bloom::get::BF_CARD,
     &bloom::get::BF_INFO,
+    &string::hyperloglog::PFMERGE,
 ];
 
 /// Longest name of an operation.

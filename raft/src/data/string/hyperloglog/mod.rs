@@ -48,6 +48,22 @@ pub const PFCOUNT: Operation = Operation {
     }),
 };
 
+/// Stores a union.
+pub const PFMERGE: Operation = Operation {
+    name: "PFMERGE",
+    words: "destkey [sourcekey ...]",
+    summary: "Merges HyperLogLogs into the first one.",
+    keys: Keys::ALL,
+    run: Run::Write(|args| {
+        let keys = args.keys()?;
+        Ok(Box::new(move |edit| {
+            let merged = union(&edit.view(), &keys)?;
+            replace(edit, &keys[0], merged.encode())?;
+            Ok(Output::Done)
+        }))
+    }),
+};
+
 fn find(view: &View<'_>, key: &Key) -> Result<Option<Sketch>, Failure> {
     view.string(key)?.map(|stored| Sketch::decode(stored.value_bytes())).transpose()
 }
