@@ -158,7 +158,7 @@ fn counts_stay_exact_when_a_node_dies(client: &mut Redis, pid: u32) {
 const SAVED: &str = "cli/src/command/import/redis/fixtures/small.rdb";
 
 #[test]
-fn strings_of_redis_come_over_with_their_times_to_live() {
+fn keys_of_redis_come_over_with_their_times_to_live() {
     let mut dev = Dev::start(&[]);
     dev.up();
     let run = |words: &str| {
@@ -172,8 +172,8 @@ fn strings_of_redis_come_over_with_their_times_to_live() {
     let saved = format!("{}/{SAVED}", env!("CARGO_MANIFEST_DIR"));
     let (code, said, left) =
         run(&format!("gzip -c {saved} > dump.rdb.gz; steadfast import dump.rdb.gz"));
-    assert_eq!((code, &*said), (Some(10), "imported 11 keys, 1 had expired\n"), "{left}");
-    assert!(left.contains("left out 1 key of type hash: hash\n"), "{left}");
+    assert_eq!((code, &*said), (Some(10), "imported 17 keys, 1 had expired\n"), "{left}");
+    assert!(left.contains("left out 1 key of database 3: elsewhere\n"), "{left}");
     for (words, code) in
         [("tee cut.rdb | steadfast import -", 1), ("cksum; steadfast import cut.rdb", 2)]
     {
@@ -183,7 +183,17 @@ fn strings_of_redis_come_over_with_their_times_to_live() {
 
     let from = format!("redis://127.0.0.1:{}", dev.base_port + 201);
     let (code, said, left) = run(&format!("steadfast import --from {from}"));
-    assert_eq!((code, &*said, &*left), (Some(0), "imported 11 keys\n", ""));
+    assert_eq!((code, &*said, &*left), (Some(0), "imported 17 keys\n", ""));
+    for (command, expected) in [
+        ("LRANGE list 0 9", "a b 3"),
+        ("ZSCORE zset b", "2.5"),
+        ("XPENDING stream group", "1 1-1 1-1 reader 1"),
+        ("XREADGROUP GROUP group other STREAMS stream '>'", "stream 2-1 f w"),
+        ("XREADGROUP GROUP group reader STREAMS stream 0", "stream 1-1 f v"),
+    ] {
+        let (_, said, _) = run(&format!("steadfast do {command}"));
+        assert_eq!(said.split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
     let (_, until, _) = run("steadfast do PEXPIRETIME until");
     let until: u64 = until.trim().parse().expect("a time");
     assert!(until.abs_diff(4_102_444_800_000) < 60_000, "{until}");

@@ -33,7 +33,7 @@ mod tests;
 pub(super) const HELP: &str = "\
 Imports what `steadfast export` wrote, to expire when it would have expired there, or a list of keys and
 values: JSON objects {\"key\": \"a\", \"value\": \"1\"}, or a CSV file with or without the header key,value.
-It also takes the strings of Redis, with their times to live: from an RDB file or from a server that runs.
+It also takes the keys of Redis, with their times to live: from an RDB file or from a server that runs.
 
 Examples:
   steadfast import all.ndjson
@@ -50,11 +50,11 @@ at which it would have expired where it came from; one whose moment has passed i
 Of a Redis server that is written to meanwhile, each key that is there all the time is imported as it was at
 some moment; what is created, changed or deleted on the way may be missed. So stop its writers and import
 again, or point them here first and import the rest with --if-absent. What a cluster does not take is left
-out, counted and named: other types than strings, names of more than 1 KiB, values of more than 1 MiB, other
+out, counted and named: types of modules, names of more than 1 KiB, values or items of more than 1 MiB, other
 databases than 0. `-o json` has up to 1000 names for each reason.
 
 Exits with 10 if keys were left out, with 6 if the import stopped and nothing after the line that it names is
-imported (of Redis, each key that is taken is a line), and with 7 if some of it may be: --resume imports that
+imported (of Redis, a key is one line or more), and with 7 if some of it may be: --resume imports that
 part again, and overwrites what others wrote to these keys meanwhile.";
 
 /// Most lines of one request.
@@ -231,7 +231,8 @@ impl Import {
                 ended: done.ended,
                 passed_over: done.passed_over,
             };
-            source.passes_over = done.passed_over;
+            // A part of blank lines says nothing of the key that they stand for.
+            source.passes_over |= done.passed_over;
         }
         bar.finish_and_clear();
         if let Some(why) = source.cut().filter(|_| !self.partial) {

@@ -4,13 +4,15 @@
 //!   UTF-8, UTF-16 --> text --> an export      its lines, as they are
 //!   gzip or not                JSON objects   a line each
 //!         |                    a table        a line for each row
-//!         `-------> Redis      a file, or a server that runs: a line for each key that is taken
+//!         `-------> Redis      a file, or a server that runs: lines for each key that is taken
 //! ```
 //!
 //! Lines keep their numbers, which is what errors name and what an interrupted import goes on by: where a
 //! key begins further down than the one before it, blank lines come between them.
 
+use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::ops::Range;
 
 use flate2::read::MultiGzDecoder;
 use serde::de::IgnoredAny;
@@ -41,6 +43,10 @@ pub(super) struct Source {
     form: Form,
     /// The next key, until the lines before it are read.
     waiting: Option<(u64, Line)>,
+    /// The lines of a Redis key that are still to come.
+    rest: VecDeque<Line>,
+    /// Redis keys of several lines that are not completely imported: the line before each, and its last.
+    spans: Vec<Range<u64>>,
     /// The number of the last line that was read.
     pub(super) read: u64,
     keys: u64,
@@ -133,7 +139,17 @@ impl Source {
 
     fn of(name: &str, form: Form, read: u64) -> Self {
         let name = name.to_owned();
-        Self { name, form, waiting: None, read, keys: 0, end: None, passes_over: false }
+        Self {
+            name,
+            form,
+            waiting: None,
+            rest: VecDeque::new(),
+            spans: Vec::new(),
+            read,
+            keys: 0,
+            end: None,
+            passes_over: false,
+        }
     }
 
     /// Whether it is an export, which says itself where it ends.
@@ -163,6 +179,9 @@ impl Source {
     /// Returns up to which line an import need not be repeated that has all up to `lines`, and the place
     /// in a server from which it goes on.
     pub(super) fn place(&mut self, lines: u64) -> (u64, Option<Place>) {
+        // A collection begins anew: repeating a line of a list would repeat its items.
+        self.spans.retain(|span| lines < span.end);
+        let lines = self.spans.first().map_or(lines, |span| lines.min(span.start));
         let place =
             if let Form::Server(server) = &mut self.form { server.place(lines) } else { None };
         place.map_or((lines, None), |(lines, place)| (lines, Some(place)))
@@ -202,8 +221,17 @@ impl Source {
             _ if self.waiting.is_some() => Ok(self.waiting.take()),
             Form::Objects(objects) => objects.next(),
             Form::Table(table) => table.next(),
-            Form::Dump(dump) => Ok(dump.next().map(|line| (self.read + 1, line))),
-            Form::Server(server) => Ok(server.next(self.read)?.map(|line| (self.read + 1, line))),
+            Form::Dump(_) | Form::Server(_) if !self.rest.is_empty() => {
+                return Ok(self.next_of_key(part));
+            }
+            Form::Dump(dump) => {
+                let lines = dump.next();
+                return Ok(self.begin_key(lines, part));
+            }
+            Form::Server(server) => {
+                let lines = server.next(self.read)?;
+                return Ok(self.begin_key(lines, part));
+            }
         };
         let checked = next.and_then(|next| match next {
             Some((at, line)) => match check(&line) {
@@ -228,6 +256,27 @@ impl Source {
         self.keys += 1;
         line.push_to(part);
         Ok(true)
+    }
+
+    /// Appends the first line of a Redis key. Returns whether there is one.
+    fn begin_key(&mut self, lines: Option<Vec<Line>>, part: &mut Vec<u8>) -> bool {
+        (self.rest, self.passes_over) = (lines.unwrap_or_default().into(), false);
+        if 1 < self.rest.len() {
+            self.spans.push(self.read..self.read + self.rest.len() as u64);
+        }
+        self.next_of_key(part)
+    }
+
+    /// Appends its next line: a blank one if the cluster did not store the first.
+    fn next_of_key(&mut self, part: &mut Vec<u8>) -> bool {
+        let Some(line) = self.rest.pop_front() else { return false };
+        self.read += 1;
+        if self.passes_over {
+            part.push(b'\n');
+        } else {
+            line.push_to(part);
+        }
+        true
     }
 
     /// Notes what a line of an export says of the whole.

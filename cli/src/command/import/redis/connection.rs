@@ -157,6 +157,11 @@ impl Connection {
 
     /// Returns the next answer, or the next part of one.
     pub(super) fn answer(&mut self) -> io::Result<Answer> {
+        self.answer_within(TEXT_BYTES_MAX)
+    }
+
+    /// The same, keeping up to `bytes_max` of a string.
+    pub(super) fn answer_within(&mut self, bytes_max: u64) -> io::Result<Answer> {
         let mut line = Vec::new();
         self.socket.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(late)?;
         if line.is_empty() {
@@ -169,17 +174,19 @@ impl Connection {
             "-" => Answer::Refused(rest.to_owned()),
             ":" => Answer::Integer(rest.parse().map_err(|_no_number| strange())?),
             "$" | "*" if rest == "-1" => Answer::Nothing,
-            "$" => Answer::Text(self.text(rest.parse().map_err(|_no_number| strange())?)?),
+            "$" => {
+                Answer::Text(self.text(rest.parse().map_err(|_no_number| strange())?, bytes_max)?)
+            }
             "*" => Answer::List(rest.parse().map_err(|_no_number| strange())?),
             _ => return Err(strange()),
         })
     }
 
-    /// Reads a string of so many bytes. One that is longer than a cluster takes is passed over, but for
+    /// Reads a string of so many bytes. One that is longer than `bytes_max` is passed over, but for
     /// its beginning.
-    fn text(&mut self, len: u64) -> io::Result<Text> {
+    fn text(&mut self, len: u64, bytes_max: u64) -> io::Result<Text> {
         let mut head = Vec::new();
-        self.socket.by_ref().take(len.min(TEXT_BYTES_MAX)).read_to_end(&mut head).map_err(late)?;
+        self.socket.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(late)?;
         let rest = (len - head.len() as u64).saturating_add(2);
         let passed = io::copy(&mut self.socket.by_ref().take(rest), &mut io::sink());
         if passed.map_err(late)? < rest {

@@ -14,10 +14,13 @@ use crate::api::bulk::Line;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::output::skipped::SkippedKeys;
 
+mod collection;
+mod compact;
 mod connection;
 mod packed;
 pub(super) mod rdb;
 pub(super) mod server;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -38,6 +41,10 @@ struct Entry {
 #[derive(Debug, PartialEq, Eq)]
 enum Held {
     String(Text),
+    /// The lines of a collection, still without their key.
+    Collection(Vec<Line>),
+    /// A collection that cannot be imported, and why.
+    Unfit(String),
     /// It is of another type, which has this name in Redis.
     Other(String),
     /// The server does not show it, and says this.
@@ -73,36 +80,41 @@ impl Text {
 }
 
 impl Entry {
-    /// Returns the line that has a cluster store this, or why it cannot: what follows on "left out keys".
-    ///
-    /// This is the place that knows which types a cluster takes from Redis. What is to be written as
-    /// commands, such as `HSET` by [`Client::command`](crate::client::Client::command), branches off here.
-    fn line(&self) -> Result<Line, String> {
+    /// Returns the lines that make a cluster store this, or why it cannot: what follows "left out keys".
+    fn lines(self) -> Result<Vec<Line>, String> {
         if self.key.len == 0 {
             return Err("whose name is empty".to_owned());
         }
         if (KEY_BYTES_MAX as u64) < self.key.len {
             return Err(format!("whose name has more than {KEY_BYTES_MAX} bytes"));
         }
-        let value = match &self.held {
-            Held::String(value) if value.is_whole() => &value.head,
+        let mut lines = match self.held {
+            Held::String(value) if value.is_whole() => vec![Line::of(&self.key.head, &value.head)],
+            Held::Collection(lines) => {
+                let Line { key, key64, .. } = Line::of_key(&self.key.head);
+                let named = |line| Line { key: key.clone(), key64: key64.clone(), ..line };
+                lines.into_iter().map(named).collect()
+            }
+            Held::Unfit(why) => return Err(why),
             Held::String(_) => {
                 return Err(format!("whose value has more than {VALUE_BYTES_MAX} bytes"));
             }
             Held::Other(name) => return Err(format!("of type {name}")),
             Held::Refused(said) => return Err(format!("that the server does not show ({said})")),
         };
-        let line = Line::of(&self.key.head, value);
-        Ok(match self.lives {
-            Lives::ForEver => line,
-            Lives::For(ms) => Line { ttl_ms: Some(ms), ..line },
-            Lives::Until(ms) => Line { expires_at_ms: Some(ms), ..line },
-        })
+        let first = lines.first_mut().ok_or("without items")?;
+        match self.lives {
+            Lives::ForEver => {}
+            Lives::For(ms) => first.ttl_ms = Some(ms),
+            Lives::Until(ms) => first.expires_at_ms = Some(ms),
+        }
+        Ok(lines)
     }
 
     /// Returns the same, or counts it as left out.
-    fn taken(&self, left: &mut SkippedKeys) -> Option<Line> {
-        self.line().map_err(|why| left.add(&why, &self.key.head)).ok()
+    fn taken(self, left: &mut SkippedKeys) -> Option<Vec<Line>> {
+        let key = self.key.head.clone();
+        self.lines().map_err(|why| left.add(&why, &key)).ok()
     }
 }
 
@@ -120,16 +132,16 @@ impl Dump {
         Ok(Self { rdb: Some(Rdb::new(file)?), left: SkippedKeys::default(), broken: None })
     }
 
-    /// Returns the line of the next key that is taken.
-    pub(super) fn next(&mut self) -> Option<Line> {
+    /// Returns the lines of the next key that is taken.
+    pub(super) fn next(&mut self) -> Option<Vec<Line>> {
         while let Some(rdb) = &mut self.rdb {
             match rdb.next() {
                 Ok(Some(entry)) if entry.database != 0 => {
                     self.left.add(&format!("of database {}", entry.database), &entry.key.head);
                 }
                 Ok(Some(entry)) => {
-                    if let Some(line) = entry.taken(&mut self.left) {
-                        return Some(line);
+                    if let Some(lines) = entry.taken(&mut self.left) {
+                        return Some(lines);
                     }
                 }
                 Ok(None) => self.rdb = None,

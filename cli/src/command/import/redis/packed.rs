@@ -7,7 +7,7 @@
 //!            0xc3 | number: how many bytes it is packed into | number: how many it has | LZF
 //! ```
 
-use std::io::{self, BufReader, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
@@ -17,7 +17,7 @@ static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// What is read.
 pub(super) struct Packed<R> {
-    input: BufReader<R>,
+    input: R,
     sum: Digest<'static, u64, Table<16>>,
     /// How many bytes were read.
     pub(super) read: u64,
@@ -46,7 +46,7 @@ impl<R: Read> Read for Packed<R> {
 
 impl<R: Read> Packed<R> {
     pub(super) fn new(input: R) -> Self {
-        Self { input: BufReader::with_capacity(1 << 16, input), sum: CRC64.digest(), read: 0 }
+        Self { input, sum: CRC64.digest(), read: 0 }
     }
 
     /// Returns the checksum of all that was read.
@@ -62,7 +62,7 @@ impl<R: Read> Packed<R> {
     }
 
     /// Reads so many bytes, and takes memory for no more than there are.
-    fn bytes(&mut self, count: u64) -> io::Result<Vec<u8>> {
+    pub(super) fn bytes(&mut self, count: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let read = self.take(count).read_to_end(&mut bytes)?;
         if (read as u64) < count { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes) }
@@ -96,12 +96,30 @@ impl<R: Read> Packed<R> {
         }
     }
 
+    pub(super) fn numbers<const N: usize>(&mut self) -> io::Result<[u64; N]> {
+        let mut numbers = [0; N];
+        for number in &mut numbers {
+            *number = self.number()?;
+        }
+        Ok(numbers)
+    }
+
+    /// Reads a time in Unix milliseconds.
+    pub(super) fn time(&mut self) -> io::Result<u64> {
+        self.array().map(u64::from_le_bytes)
+    }
+
     /// Reads a string. One that is longer than a cluster takes is passed over, but for its beginning.
     pub(super) fn text(&mut self) -> io::Result<Text> {
+        self.text_within(TEXT_BYTES_MAX)
+    }
+
+    /// The same, with another bound.
+    pub(super) fn text_within(&mut self, bytes_max: u64) -> io::Result<Text> {
         let decimal = |number: i32| Ok(Text::whole(number.to_string().into_bytes()));
         match self.length()? {
             Length::Bytes(len) => {
-                let head = self.bytes(len.min(TEXT_BYTES_MAX))?;
+                let head = self.bytes(len.min(bytes_max))?;
                 self.pass(len - head.len() as u64)?;
                 Ok(Text { head, len })
             }
@@ -110,7 +128,7 @@ impl<R: Read> Packed<R> {
             Length::Packed(2) => decimal(i32::from_le_bytes(self.array()?)),
             Length::Packed(3) => {
                 let (packed, len) = (self.number()?, self.number()?);
-                if TEXT_BYTES_MAX < len {
+                if bytes_max < len {
                     self.pass(packed)?;
                     return Ok(Text { head: Vec::new(), len });
                 }

@@ -6,12 +6,12 @@
 //!   mark    0xf3 to 0xfe | what it says of the next entry, such as when it expires, or of all from here on
 //! ```
 //!
-//! Strings are read. Of all else only the extent is known: see [`Part`].
+//! Values of modules and most marks are skipped: see [`Part`].
 
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 
 use super::packed::{Packed, garbled};
-use super::{Entry, Held, Lives};
+use super::{Entry, Held, Lives, collection};
 
 /// How much of a file tells that it is one: its head, and the first mark.
 pub(in crate::command::import) const HEAD_BYTES: u64 = 10;
@@ -27,7 +27,7 @@ pub(in crate::command::import) fn is_rdb(head: &[u8]) -> bool {
 
 /// A file on its way.
 pub(super) struct Rdb {
-    input: Packed<Box<dyn Read>>,
+    input: Packed<BufReader<Box<dyn Read>>>,
     is_valkey: bool,
     version: u32,
     database: u64,
@@ -40,66 +40,13 @@ enum Part {
     Bytes(u64),
     Number,
     Text,
-    /// A fraction as text. The three greatest lengths stand for what has no digits.
-    Score,
     /// A number, and these parts so many times.
     Many(&'static [Self]),
     /// What a module wrote, each piece with its kind before it.
     Module,
 }
 
-use Part::{Bytes, Many, Module, Number, Score, Text};
-
-/// Of a stream: its entries, by blocks.
-const BLOCKS: Part = Many(&[Text, Text]);
-/// Of a group of a stream's readers: what is not confirmed.
-const PENDING: Part = Many(&[Bytes(24), Number]);
-/// Of one of them: the same by number.
-const ITS_PENDING: Part = Many(&[Bytes(16)]);
-const READER: Part = Many(&[Text, Bytes(8), ITS_PENDING]);
-const READER_3: Part = Many(&[Text, Bytes(16), ITS_PENDING]);
-const GROUP: Part = Many(&[Text, Number, Number, PENDING, READER]);
-const GROUP_2: Part = Many(&[Text, Number, Number, Number, PENDING, READER]);
-const GROUP_3: Part = Many(&[Text, Number, Number, Number, PENDING, READER_3]);
-/// Of a stream that knows what was sent twice.
-const SENDERS: Part = Many(&[Text, Many(&[Text, Number, Number])]);
-
-/// Returns the name that Redis has for a type, and what its values consist of.
-fn parts(kind: u8, is_valkey: bool) -> Option<(&'static str, &'static [Part])> {
-    Some(match (kind, is_valkey) {
-        (1 | 14, _) => ("list", &[Many(&[Text])]),
-        (10, _) => ("list", &[Text]),
-        (18, _) => ("list", &[Many(&[Number, Text])]),
-        (2, _) => ("set", &[Many(&[Text])]),
-        (11 | 20, _) => ("set", &[Text]),
-        (3, _) => ("zset", &[Many(&[Text, Score])]),
-        (5, _) => ("zset", &[Many(&[Text, Bytes(8)])]),
-        (12 | 17, _) => ("zset", &[Text]),
-        (4, _) => ("hash", &[Many(&[Text, Text])]),
-        (9 | 13 | 16, _) | (23, false) => ("hash", &[Text]),
-        (22, true) => ("hash", &[Many(&[Text, Text, Bytes(8)])]),
-        (22, false) => ("hash", &[Many(&[Number, Text, Text])]),
-        (24, false) => ("hash", &[Bytes(8), Many(&[Number, Text, Text])]),
-        (25, false) => ("hash", &[Bytes(8), Text]),
-        (15, _) => ("stream", &[BLOCKS, Number, Number, Number, GROUP]),
-        (19, _) => (
-            "stream",
-            &[BLOCKS, Number, Number, Number, Number, Number, Number, Number, Number, GROUP_2],
-        ),
-        (21, _) => (
-            "stream",
-            &[BLOCKS, Number, Number, Number, Number, Number, Number, Number, Number, GROUP_3],
-        ),
-        (26, false) => (
-            "stream",
-            &[
-                BLOCKS, Number, Number, Number, Number, Number, Number, Number, Number, GROUP_3,
-                Number, Number, SENDERS, Number, Number,
-            ],
-        ),
-        _ => return None,
-    })
-}
+use Part::{Bytes, Many, Module, Number, Text};
 
 /// Returns what stands behind a mark that is of no use here.
 fn mark_parts(mark: u8, is_valkey: bool) -> Option<&'static [Part]> {
@@ -128,10 +75,26 @@ fn module_type(number: u64) -> String {
     (0..9).rev().map(letter).collect()
 }
 
+/// Reads what `DUMP` returned of a collection: type u8 | value | version u16 | crc64.
+pub(super) fn dumped(payload: &[u8]) -> io::Result<Held> {
+    /// Valkey's own versions begin here.
+    const VALKEY_VERSION_MIN: u16 = 80;
+    let (_, [low, high, sum @ ..]) =
+        payload.split_last_chunk::<10>().ok_or_else(collection::malformed)?;
+    let is_valkey = VALKEY_VERSION_MIN <= u16::from_le_bytes([*low, *high]);
+    let mut input = Packed::new(payload);
+    let [kind] = input.array()?;
+    let Some(held) = collection::read(&mut input, kind, is_valkey)? else {
+        return Ok(Held::Unfit(format!("in the unknown encoding {kind}")));
+    };
+    input.pass(2)?;
+    if input.sum() == u64::from_le_bytes(*sum) { Ok(held) } else { Err(collection::malformed()) }
+}
+
 impl Rdb {
     /// Reads the head.
     pub(super) fn new(input: Box<dyn Read>) -> io::Result<Self> {
-        let mut input = Packed::new(input);
+        let mut input = Packed::new(BufReader::with_capacity(1 << 16, input));
         let head: [u8; 9] = input.array()?;
         let is_valkey = head.starts_with(b"VALKEY");
         let digits = str::from_utf8(&head[if is_valkey { 6 } else { 5 }..]).ok();
@@ -187,15 +150,13 @@ impl Rdb {
                 self.pass(&[Module])?;
                 Held::Other(module_type(number))
             }
-            _ => {
-                let Some((name, parts)) = parts(kind, self.is_valkey) else {
-                    return Err(garbled(&format!(
-                        "it has a value of type {kind}, which is unknown here"
-                    )));
-                };
-                self.pass(parts)?;
-                Held::Other(name.to_owned())
+            9 => {
+                self.pass(&[Text])?;
+                Held::Unfit("in the hash encoding of Redis 2.4".to_owned())
             }
+            _ => collection::read(&mut self.input, kind, self.is_valkey)?.ok_or_else(|| {
+                garbled(&format!("it has a value of type {kind}, which is unknown here"))
+            })?,
         };
         Ok(Entry { database: self.database, key, held, lives })
     }
@@ -206,10 +167,6 @@ impl Rdb {
             Bytes(count) => self.input.pass(*count),
             Number => self.input.number().map(drop),
             Text => self.input.pass_text(),
-            Score => match self.input.array()? {
-                [253..=255] => Ok(()),
-                [count] => self.input.pass(count.into()),
-            },
             Many(parts) => (0..self.input.number()?).try_for_each(|_| self.pass(parts)),
             Module => loop {
                 let piece = match self.input.number()? {

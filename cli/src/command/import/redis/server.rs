@@ -1,7 +1,7 @@
 //! A server that runs: its keys in the order of `SCAN`, page by page.
 //!
 //! It is only read. A key's value and the time it lives are read in one transaction, so that both are of
-//! one moment. What is in memory here, and waits there, is bounded whatever its values are: strings are
+//! one moment. What is in memory here, and waits there, is bounded whatever its values are: they are
 //! measured before they are read.
 
 use std::collections::VecDeque;
@@ -10,8 +10,9 @@ use std::io;
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
 
+use super::collection::{COLLECTION_BYTES_MAX, too_large};
 use super::connection::{Address, Answer, Connection, push};
-use super::{Entry, Held, Lives, TEXT_BYTES_MAX, Text};
+use super::{Entry, Held, Lives, TEXT_BYTES_MAX, Text, rdb};
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::command::CommandError;
@@ -25,6 +26,17 @@ const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
 const PAGE_KEYS: &[u8] = b"1000";
 /// Bytes of values past which no more are asked for at a time.
 const VALUES_BYTES_MAX: u64 = 4 << 20;
+/// What a value counts for if the server does not tell its size.
+const UNKNOWN_BYTES: u64 = 1 << 20;
+
+/// How a value is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fetch {
+    /// A string, by `GETRANGE`.
+    Range,
+    /// A collection, by `DUMP`.
+    Dump,
+}
 
 /// A server on its way.
 pub(in crate::command::import) struct Server {
@@ -41,8 +53,8 @@ pub(in crate::command::import) struct Server {
     bar: ProgressBar,
     /// Where the next page begins; nothing after the last one.
     cursor: Option<String>,
-    /// Strings of the page that are not read yet, with their lengths.
-    measured: VecDeque<(Vec<u8>, u64)>,
+    /// Keys of the page that are not read yet, with the sizes of their values.
+    measured: VecDeque<(Vec<u8>, Fetch, u64)>,
     /// Keys of the page that are read.
     entries: VecDeque<Entry>,
     left: SkippedKeys,
@@ -134,16 +146,16 @@ impl Server {
         self.pages.front().cloned()
     }
 
-    /// Returns the line of the next key that is taken, which is the one after `lines`.
+    /// Returns the lines of the next key that is taken, which come after `lines`.
     pub(in crate::command::import) fn next(
         &mut self,
         lines: u64,
-    ) -> Result<Option<Line>, CommandError> {
+    ) -> Result<Option<Vec<Line>>, CommandError> {
         loop {
             if let Some(entry) = self.entries.pop_front() {
                 self.bar.inc(1);
-                if let Some(line) = entry.taken(&mut self.left) {
-                    return Ok(Some(line));
+                if let Some(lines) = entry.taken(&mut self.left) {
+                    return Ok(Some(lines));
                 }
             } else if !self.measured.is_empty() {
                 self.read().map_err(|error| failed(&self.name, &error))?;
@@ -159,7 +171,7 @@ impl Server {
         }
     }
 
-    /// Gets the keys of the next page, with the types of what is under them and the lengths of strings.
+    /// Gets the keys of the next page, with the types and sizes of their values.
     fn turn(&mut self, cursor: &str) -> io::Result<()> {
         let mut scan = Vec::new();
         push(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", PAGE_KEYS]);
@@ -187,57 +199,77 @@ impl Server {
             }
             push(&mut questions, &[b"TYPE", &key.head]);
             push(&mut questions, &[b"STRLEN", &key.head]);
+            push(&mut questions, &[b"MEMORY", b"USAGE", &key.head]);
             keys.push(key);
         }
         self.connection.send(&questions)?;
         for key in keys {
-            let held = match (self.connection.answer()?, self.connection.answer()?) {
-                (Answer::Text(kind), _) if kind.head == b"none" => continue,
-                (Answer::Text(kind), Answer::Integer(len)) if kind.head == b"string" => {
-                    let len = u64::try_from(len).unwrap_or(0);
-                    if len <= TEXT_BYTES_MAX {
-                        self.measured.push_back((key.head, len));
+            let kind = self.connection.answer()?;
+            let (len, memory) = (self.size()?, self.size()?);
+            let held = if let Answer::Text(kind) = kind {
+                match &kind.head[..] {
+                    b"none" => continue,
+                    b"string" if TEXT_BYTES_MAX < len => {
+                        Held::String(Text { head: Vec::new(), len })
+                    }
+                    b"string" => {
+                        self.measured.push_back((key.head, Fetch::Range, len));
                         continue;
                     }
-                    Held::String(Text { head: Vec::new(), len })
+                    b"hash" | b"list" | b"set" | b"zset" | b"stream" => {
+                        if memory <= COLLECTION_BYTES_MAX {
+                            self.measured.push_back((key.head, Fetch::Dump, memory));
+                            continue;
+                        }
+                        Held::Unfit(too_large())
+                    }
+                    other => Held::Other(String::from_utf8_lossy(other).into_owned()),
                 }
-                (Answer::Text(kind), _) => {
-                    Held::Other(String::from_utf8_lossy(&kind.head).into_owned())
-                }
-                (Answer::Refused(said), _) => refused(&said),
-                _ => return Err(unexpected("TYPE")),
+            } else if let Answer::Refused(said) = kind {
+                refused(&said)
+            } else {
+                return Err(unexpected("TYPE"));
             };
             self.entries.push_back(entry(key, held, Lives::ForEver));
         }
         Ok(())
     }
 
-    /// Reads the next strings, with the time they live.
+    /// Takes an answer that should be a number of bytes.
+    fn size(&mut self) -> io::Result<u64> {
+        let Answer::Integer(bytes) = self.connection.answer()? else { return Ok(UNKNOWN_BYTES) };
+        Ok(bytes.unsigned_abs())
+    }
+
+    /// Reads the next values, with the time they live.
     fn read(&mut self) -> io::Result<()> {
         let (mut keys, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < VALUES_BYTES_MAX
-            && let Some((key, len)) = self.measured.pop_front()
+            && let Some((key, fetch, len)) = self.measured.pop_front()
         {
             bytes += len;
             push(&mut questions, &[b"MULTI"]);
             // One byte more than is taken, for it may have grown.
             let last = TEXT_BYTES_MAX.to_string();
-            push(&mut questions, &[b"GETRANGE", &key, b"0", last.as_bytes()]);
+            match fetch {
+                Fetch::Range => push(&mut questions, &[b"GETRANGE", &key, b"0", last.as_bytes()]),
+                Fetch::Dump => push(&mut questions, &[b"DUMP", &key]),
+            }
             push(&mut questions, &[self.life, &key]);
             push(&mut questions, &[b"EXEC"]);
-            keys.push(key);
+            keys.push((key, fetch));
         }
         self.connection.send(&questions)?;
-        for key in keys {
-            if let Some((held, lives)) = self.string()? {
+        for (key, fetch) in keys {
+            if let Some((held, lives)) = self.value(fetch)? {
                 self.entries.push_back(entry(Text::whole(key), held, lives));
             }
         }
         Ok(())
     }
 
-    /// Takes the answers about one string. There is none if it is gone meanwhile.
-    fn string(&mut self) -> io::Result<Option<(Held, Lives)>> {
+    /// Takes the answers about one value. There is none if it is gone meanwhile.
+    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(Held, Lives)>> {
         let mut why = None;
         for _ in 0..3 {
             if let Answer::Refused(said) = self.connection.answer()? {
@@ -248,17 +280,19 @@ impl Server {
         if let Answer::Refused(said) = answer {
             return Ok(Some((refused(&why.unwrap_or(said)), Lives::ForEver)));
         }
+        let bytes_max = if fetch == Fetch::Dump { COLLECTION_BYTES_MAX } else { TEXT_BYTES_MAX };
         let (Answer::List(2), value, Answer::Integer(ms)) =
-            (answer, self.connection.answer()?, self.connection.answer()?)
+            (answer, self.connection.answer_within(bytes_max)?, self.connection.answer()?)
         else {
             return Err(unexpected("EXEC"));
         };
-        let held = if let Answer::Text(value) = value {
-            Held::String(value)
-        } else if let Answer::Refused(said) = value {
-            refused(&said)
-        } else {
-            return Err(unexpected("GETRANGE"));
+        let held = match value {
+            Answer::Text(value) if fetch == Fetch::Range => Held::String(value),
+            Answer::Text(payload) if payload.is_whole() => rdb::dumped(&payload.head)?,
+            Answer::Text(_) => Held::Unfit(too_large()),
+            Answer::Refused(said) => refused(&said),
+            Answer::Nothing => return Ok(None),
+            Answer::Integer(_) | Answer::List(_) => return Err(unexpected("EXEC")),
         };
         let lives = match u64::try_from(ms) {
             Err(_negative) if ms == -2 => return Ok(None),

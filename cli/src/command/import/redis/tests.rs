@@ -7,6 +7,7 @@ use indicatif::ProgressBar;
 use super::connection::{Answer, Connection};
 use super::server::{Place, Server};
 use super::*;
+use crate::command::import::source::Source;
 
 /// Of Redis 7: see `fixtures/make`.
 const SMALL: &[u8] = include_bytes!("fixtures/small.rdb");
@@ -22,7 +23,8 @@ struct Read {
 
 fn read(file: &[u8]) -> Read {
     let mut dump = Dump::new(Box::new(Cursor::new(file.to_vec()))).expect("it has a head");
-    let mut lines: Vec<_> = std::iter::from_fn(|| dump.next()).map(|line| text(&line)).collect();
+    let mut lines: Vec<_> =
+        std::iter::from_fn(|| dump.next()).flatten().map(|line| text(&line)).collect();
     lines.sort();
     assert!(dump.next().is_none(), "an end is an end");
     Read { lines, left: dump.left.talk().unwrap_or_default(), broken: dump.broken }
@@ -51,6 +53,7 @@ fn what_redis_saved_is_read_in_all_its_forms() {
         assert!(rdb::is_rdb(&file[..10]));
         let Read { mut lines, left, broken } = read(file);
         assert_eq!(broken, None);
+        lines.retain(|line| !line.contains("\"items\""));
         let past =
             lines.iter().position(|line| line.contains("\"past\"")).expect("it is in the file");
         let past: Line = serde_json::from_str(&lines.remove(past)).expect("a line");
@@ -66,24 +69,11 @@ fn what_redis_saved_is_read_in_all_its_forms() {
         left.sort_unstable();
         let long =
             format!("left out 1 key whose name has more than 1024 bytes: {}...", "k".repeat(64));
-        let mut expected = vec![
-            "left out 1 key of database 3: elsewhere",
-            "left out 1 key of type hash: hash",
-            "left out 1 key of type list: list",
-            "left out 1 key of type stream: stream",
-            "left out 1 key of type zset: zset",
-            &long,
-        ];
+        let mut expected = vec!["left out 1 key of database 3: elsewhere", &long];
         if big {
             expected.push("left out 1 key whose value has more than 1048576 bytes: big");
         }
         expected.sort_unstable();
-        let sets = left.iter().position(|line| line.contains("type set")).expect("two sets");
-        let sets = left.remove(sets);
-        assert!(
-            sets.starts_with("left out 2 keys of type set: ") && sets.contains("numbers"),
-            "{sets}"
-        );
         assert_eq!(left, expected);
     }
 }
@@ -94,24 +84,17 @@ fn file(head: &str, content: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn types_of_modules_and_of_later_servers_are_passed_over() {
+fn types_of_modules_are_passed_over() {
     let last = b"\0\x01z\x01v";
     // "ReJSON-RL" and 3, as its module spells it.
     let module =
         b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x02\x07\x03abcd\x04abcdefgh\0";
     let meta = b"\xf3\x01kmet\x05\x02xy\0\0\x01a\x01b";
-    let fields = b"\x18\x01h\0\0\0\0\0\0\0\0\x01\x05\x01f\x01v";
-    let packed_fields = b"\x19\x01i\0\0\0\0\0\0\0\0\x03abc";
     let beside = b"\xf7\x01\x02\x01\x02\x05\0\xf4\x01\x02\x03";
-    let redis = read(&file("REDIS0013", &[beside, module, meta, fields, packed_fields, last]));
+    let redis = read(&file("REDIS0013", &[beside, module, meta, last]));
     assert_eq!(redis.broken, None);
     assert_eq!(redis.lines, ["{\"key\":\"a\",\"value\":\"b\"}", "{\"key\":\"z\",\"value\":\"v\"}"]);
-    let left = "left out 1 key of type ReJSON-RL: m\nleft out 2 keys of type hash: h, i";
-    assert_eq!(redis.left, left);
-
-    let fields = b"\x16\x01h\x01\x01f\x01v\xff\xff\xff\xff\xff\xff\xff\xff";
-    let valkey = read(&file("VALKEY080", &[fields, last]));
-    assert_eq!((valkey.lines.len(), &*valkey.left), (1, "left out 1 key of type hash: h"));
+    assert_eq!(redis.left, "left out 1 key of type ReJSON-RL: m");
     let unknown = read(&file("REDIS0099", &[last, b"\x60\x01u\x01\x01", last]));
     let why = unknown.broken.expect("nobody knows where it ends");
     assert!(unknown.lines.len() == 1 && why.contains("type 96"), "{why}");
@@ -166,6 +149,117 @@ fn files_with_any_bytes_are_read_or_refused() {
         broken += usize::from(read(&file).broken.is_some());
     }
     assert!((100..1_000).contains(&broken), "{broken}");
+}
+
+/// Returns the type of a line, its words, and when its fields expire.
+fn words(line: &str) -> Vec<String> {
+    let line: Line = serde_json::from_str(line).unwrap();
+    let items =
+        line.items.iter().flatten().map(|it| it.to_bytes().unwrap().escape_ascii().to_string());
+    let expiries = line.fields_expire_at_ms.map(|it| format!("{it:?}"));
+    line.kind.into_iter().chain(items).chain(expiries).collect()
+}
+
+#[test]
+fn collections_of_redis_7_are_read_in_both_encodings() {
+    for (file, zset) in [(SMALL, "1 2.5 a b c inf zset"), (LARGE, "1.0 2.5 a b c inf zset")] {
+        let lines = read(file).lines;
+        let of = |key: &str| {
+            let start = format!("{{\"key\":\"{key}\"");
+            words(lines.iter().find(|line| line.starts_with(&start)).unwrap())
+        };
+        assert_eq!(of("list"), ["list", "a", "b", "3"]);
+        for (key, sorted) in [
+            ("numbers", "1 2 3 set"),
+            ("set", "3 a b set"),
+            ("hash", "2 f g hash v"),
+            ("zset", zset),
+        ] {
+            let mut words = of(key);
+            words.sort();
+            assert_eq!(words.join(" "), sorted);
+        }
+        let records: String = of("stream")[1..].iter().map(|record| &record[3..4]).collect();
+        assert_eq!(records, "551230", "two entries, group, consumer, pending entry, head");
+    }
+}
+
+const ZIPLIST: &[u8] = b"\x11\x11\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xfe\xf9\xff";
+const LISTPACK: &[u8] = b"\x0f\x0f\0\0\0\x03\0\x81f\x02\xdf\xf9\x02\x09\x01\xff";
+const TIME: &[u8] = b"\x64\0\0\0\0\0\0\0";
+
+/// Encodings that Redis 7.0 does not write: file header, type, value, and what it holds.
+const ENCODINGS: [(&str, u8, &[&[u8]], &str); 12] = [
+    ("REDIS0006", 1, &[b"\x02\x01a\xc0\x07"], "list a 7"),
+    ("REDIS0006", 3, &[b"\x02\x01a\x031.5\x01b\xff"], "zset a 1.5 b -inf"),
+    ("REDIS0006", 10, &[ZIPLIST], "list a -7"),
+    ("REDIS0009", 12, &[ZIPLIST], "zset a -7"),
+    ("REDIS0009", 13, &[ZIPLIST], "hash a -7"),
+    ("REDIS0009", 14, &[b"\x02", ZIPLIST, ZIPLIST], "list a -7 a -7"),
+    ("REDIS0011", 18, &[b"\x02\x01\x01a\x02", LISTPACK], "list a f -7 9"),
+    ("REDIS0011", 20, &[LISTPACK], "set f -7 9"),
+    ("REDIS0012", 22, &[b"\x01\x05\x01f\x01v"], "hash f v [5]"),
+    ("REDIS0012", 24, &[TIME, b"\x02\0\x01f\x01v\x05\x01g\x01w"], "hash f v g w [0, 104]"),
+    ("REDIS0012", 25, &[TIME, LISTPACK], "hash f -7 [9]"),
+    (
+        "VALKEY080",
+        22,
+        &[b"\x02\x01f\x01v", TIME, b"\x01g\x01w", &[0xff; 8]],
+        "hash f v g w [100, 0]",
+    ),
+];
+
+#[test]
+fn collections_of_other_releases_are_read() {
+    for (head, kind, value, expected) in ENCODINGS {
+        let whole = file(head, &[&[kind, 1, b'k'], &value.concat()]);
+        let Read { lines, broken, .. } = read(&whole);
+        assert_eq!((broken, &*words(&lines[0]).join(" ")), (None, expected));
+        // No damage makes it panic.
+        for at in 9..whole.len() {
+            for byte in [0, 1, 0x40, 0x80, 0xc0, 0xe0, 0xf0, 0xfe, 0xff] {
+                read(&[&whole[..at], &[byte], &whole[at + 1..]].concat());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_collection_with_a_long_item_is_left_out_whole() {
+    let list = b"\x01\x01l\x03\x01a\x80\0\x10\0\x01";
+    let found = read(&file("REDIS0011", &[list, &vec![0; (1 << 20) + 1], b"\x01b\0\x01z\x01v"]));
+    assert_eq!(found.lines, ["{\"key\":\"z\",\"value\":\"v\"}"]);
+    assert_eq!(found.left, "left out 1 key with an item of more than 1048576 bytes: l");
+}
+
+#[test]
+fn a_long_list_is_resumed_and_skipped_as_a_whole() {
+    let (string, list) = (b"\0\x01z\x01v", b"\x01\x01l\x67\x10");
+    let file = file("REDIS0011", &[b"\xfe\0", string, list, &b"\x01a".repeat(10_000), string]);
+    let (mut source, mut part) = (Source::new(Cursor::new(file), "f").unwrap(), Vec::new());
+    while source.next(&mut part).unwrap() {
+        source.passes_over |= source.read == 3;
+    }
+    let part = String::from_utf8(part).unwrap();
+    let lines: Vec<_> = part.lines().collect();
+    assert!(!lines[1].contains("more") && lines[2].ends_with("\"more\":true}"));
+    assert_eq!(lines[3..], ["", lines[0]]);
+    assert_eq!([0, 1, 2, 3, 4, 5].map(|lines| source.place(lines).0), [0, 1, 1, 1, 4, 5]);
+}
+
+#[test]
+fn collections_of_a_server_are_read_by_dump() {
+    let mut set = b"\x02\x02\xc0\x01\x01a\x0a\0\xb0\x64\xe3\xd3\x6c\xb0\x7e\xb6".to_vec();
+    let keys = ["gone", "huge", "s"].map(|key| (key, "set", set.clone(), 7));
+    let (url, serving) = serve(keys.to_vec(), true, 1);
+    let mut server = Server::connect(&url).unwrap();
+    let line = r#"{"key":"s","type":"set","items":["1","a"],"expires_at_ms":7}"#;
+    assert_eq!(lines(&mut server, 0), [line]);
+    assert!(server.left().talk().unwrap().ends_with("1 key of more than 2 GiB: huge"));
+    drop(server);
+    serving.join().unwrap();
+    set[5] = b'b';
+    assert!(rdb::dumped(&set).is_err(), "the checksum is wrong");
 }
 
 /// A key of a server: its name, its type, its value, and until when it lives.
@@ -240,12 +334,15 @@ fn answer_of(words: &[&str], keys: &[Served], knows_when: bool) -> Vec<u8> {
         ["STRLEN" | "GETRANGE", name, ..] if of(name).is_some_and(|key| key.1 != "string") => {
             b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n".to_vec()
         }
+        ["MEMORY", "USAGE", "huge"] => integer(3 << 30),
+        ["DUMP", name] if name != "gone" => bulk(of(name).map_or(&[], |key| &key.2)),
+        ["DUMP", _] => b"$-1\r\n".to_vec(),
         ["STRLEN", name] => {
             integer(of(name).map_or(0, |key| i64::try_from(key.2.len()).expect("short")))
         }
         ["GETRANGE", name, "0", "1048576"] => bulk(of(name).map_or(&[], |key| &key.2)),
         ["PEXPIRETIME", name] if knows_when => integer(of(name).map_or(-2, |key| key.3)),
-        ["PEXPIRETIME", _] => b"-ERR unknown command\r\n".to_vec(),
+        ["PEXPIRETIME" | "MEMORY", ..] => b"-ERR unknown command\r\n".to_vec(),
         ["PTTL", name] => integer(of(name).map_or(-2, |key| key.3.min(500))),
         _ => panic!("{words:?} is not for an import"),
     }
@@ -256,7 +353,7 @@ fn lines(server: &mut Server, from: u64) -> Vec<String> {
     std::iter::from_fn(|| {
         let line = server.next(read).expect("it answers");
         read += 1;
-        line.map(|line| text(&line))
+        line.map(|lines| text(&lines[0]))
     })
     .collect()
 }
@@ -266,8 +363,8 @@ fn a_server_is_read_page_by_page_and_again_from_a_page_on() {
     let string = |key, value: &[u8]| (key, "string", value.to_vec(), -1);
     let keys = vec![
         string("a", b"1"),
-        ("h", "hash", Vec::new(), -1),
-        ("l", "list", Vec::new(), -1),
+        ("h", "ReJSON-RL", Vec::new(), -1),
+        ("l", "MBbloom--", Vec::new(), -1),
         string("denied", b"x"),
         string("b", b"\xff"),
         string("big", &vec![b'v'; (1 << 20) + 1]),
@@ -288,8 +385,8 @@ fn a_server_is_read_page_by_page_and_again_from_a_page_on() {
     let said = left.talk().expect("much is left out");
     let expected = [
         "left out 3 keys of database 2",
-        "left out 1 key of type hash: h",
-        "left out 1 key of type list: l",
+        "left out 1 key of type ReJSON-RL: h",
+        "left out 1 key of type MBbloom--: l",
         "left out 1 key that the server does not show (NOPERM): denied",
         "left out 1 key whose value has more than 1048576 bytes: big",
     ];
