@@ -318,7 +318,8 @@ fn string(input: &mut &[u8]) -> Option<Vec<u8>> {
             unpacked(packed, len)
         }
         _ => {
-            let len = length(input)?;
+            // A snapshot with a longer item could not be loaded.
+            let len = length(input).filter(|len| *len <= limits::VALUE_BYTES_MAX)?;
             let (bytes, rest) = input.split_at_checked(len)?;
             *input = rest;
             Some(bytes.to_vec())

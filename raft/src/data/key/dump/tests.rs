@@ -178,3 +178,9 @@ fn round_trip(collection: Collection) -> Result<Content, Failure> {
     let key = Key::try_from(Bytes::from("k")).unwrap();
     restored(&dumped(&Stored::collected(&key, collection, Revision(1), None)))
 }
+
+#[test]
+fn items_longer_than_a_value_are_refused() {
+    let long = list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
+    assert_eq!(round_trip(long).err(), Some(BAD_FORMAT.into()));
+}
