@@ -117,6 +117,9 @@ impl<'a> Args<'a> {
         none: Failure,
         too_few: &'static str,
     ) -> Result<Vec<Key>, Failure> {
+        if self.left() < 2 {
+            return Err(self.wrong_number());
+        }
         let count = integer(self.bytes()?).ok_or(no_number)?;
         let count = usize::try_from(count).ok().filter(|count| 0 < *count).ok_or(none)?;
         if self.left() < count {

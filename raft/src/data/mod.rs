@@ -561,6 +561,14 @@ impl Call {
         Operation::numbered(self.operation).is_some_and(Operation::writes)
     }
 
+    /// Whether nil from it stands for a missing array, which RESP2 tells from a missing string.
+    pub fn returns_array(&self) -> bool {
+        Operation::numbered(self.operation).is_some_and(|it| match it.name {
+            "LPOP" | "RPOP" => 1 < self.words.len(),
+            name => matches!(name, "LMPOP" | "ZMPOP" | "XREAD" | "XREADGROUP"),
+        })
+    }
+
     /// Whether it may write more than its words and a value.
     pub fn copies(&self) -> bool {
         let operation = Operation::numbered(self.operation);

@@ -121,6 +121,9 @@ pub fn random(
         Some(word) if word == option => true,
         Some(_) => return Err(SYNTAX_ERROR.into()),
     };
+    if count.is_some_and(|count| count < -i64::MAX / if with_values { 2 } else { 1 }) {
+        return Err("ERR value is out of range".into());
+    }
     Ok(Box::new(move |view| {
         let (names, mut room) = (find(view, &key)?, view.room());
         let name = |pair: Pair<'_>| Output::Bytes(pair.name.to_bytes());

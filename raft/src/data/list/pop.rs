@@ -117,7 +117,8 @@ pub fn count(args: &mut Args<'_>) -> Result<usize, Failure> {
         Some("COUNT") if 0 < args.left() => {
             let count = integer(args.bytes()?).and_then(|count| usize::try_from(count).ok());
             let count = count.filter(|count| 0 < *count);
-            count.ok_or_else(|| "ERR count should be greater than 0".into())
+            let count = count.ok_or("ERR count should be greater than 0")?;
+            if args.left() == 0 { Ok(count) } else { Err(SYNTAX_ERROR.into()) }
         }
         Some(_) => Err(SYNTAX_ERROR.into()),
     }

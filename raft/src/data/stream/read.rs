@@ -14,6 +14,7 @@ use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::given::Room;
 use crate::data::keyspace::Edit;
+use crate::data::stored::Typed;
 use crate::data::{Failure, Keys, Operation, Run};
 use crate::types::{Key, LogTime};
 
@@ -77,7 +78,8 @@ pub const XUNREAD: Operation = Operation {
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);
         Ok(Box::new(move |view| {
-            let found = view.find::<Stream>(&key)?;
+            // A key of another type has no such group either: that ends the wait of its consumers.
+            let found = view.get(&key).and_then(Stream::of);
             let found = found.and_then(|stream| Some((stream, stream.group(&group)?)));
             let (stream, group) = found.ok_or_else(|| no_group(&key, &group))?;
             Ok(Output::count(stream.behind(group.last).len()))

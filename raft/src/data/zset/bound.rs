@@ -55,7 +55,7 @@ impl SortedSet {
         start..self.ranks_below(max.at, max.is_included).max(start)
     }
 
-    /// Returns the ranks of the members that are within a range, of those that have the score of the first.
+    /// Returns the ranks of the members that are within a range. As in Redis, members must ascend with their ranks.
     pub fn within_names(&self, min: &Name, max: &Name) -> Range<usize> {
         let start = self.below_name(min, false);
         start..self.below_name(max, true).max(start)
@@ -67,11 +67,16 @@ impl SortedSet {
             Name::Last => return self.len(),
             Name::At(bound) => bound,
         };
-        let Some(first) = self.range(0..1).next() else { return 0 };
-        if *is_included == is_max {
-            // The least that lies behind it.
-            return self.below(first.score, &[at, &b"\0"[..]].concat());
+        let is_below = |member: &[u8]| member < &at[..] || *is_included == is_max && member == at;
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.range(middle..middle + 1).all(|it| is_below(it.member.bytes())) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
         }
-        self.below(first.score, at)
+        low
     }
 }

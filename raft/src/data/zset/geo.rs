@@ -272,7 +272,7 @@ impl Place {
 
     /// Returns how many metres lie between.
     fn distance(self, other: Self) -> f64 {
-        let half = |one: f64, other: f64| ((other - one).to_radians() / 2.0).sin();
+        let half = |one: f64, other: f64| ((other.to_radians() - one.to_radians()) / 2.0).sin();
         let (u, v) = (half(self.latitude, other.latitude), half(self.longitude, other.longitude));
         let cosines = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();
         2.0 * RADIUS * (u * u + cosines * v * v).sqrt().asin()
