@@ -60,6 +60,8 @@ struct Placed {
 enum Reply {
     /// The answer in this place.
     Of(usize),
+    /// The same, where nil is a missing array.
+    Array(usize),
     /// All of these, put together.
     Joined(Joined, Range<usize>),
 }
@@ -107,7 +109,8 @@ impl Default for Pipeline {
 impl Pipeline {
     /// Adds a call that names keys.
     pub(super) fn call(&mut self, call: Call) {
-        self.replies.push_back(Reply::Of(self.answers.len()));
+        let reply = if call.returns_array() { Reply::Array } else { Reply::Of };
+        self.replies.push_back(reply(self.answers.len()));
         self.wait(call);
     }
 
@@ -297,7 +300,7 @@ impl Pipeline {
         to.reserve(self.bytes.min(SMALL_BYTES) + 8 * self.replies.len());
         while let Some(reply) = self.replies.front() {
             let output = match reply {
-                Reply::Of(place) => match self.answers[*place].take() {
+                Reply::Of(place) | Reply::Array(place) => match self.answers[*place].take() {
                     Some(output) => {
                         self.bytes -= output.bytes();
                         output
@@ -314,7 +317,10 @@ impl Pipeline {
                     joined.of(parts)
                 }
             };
-            to.put(&output, protocol);
+            match (reply, &output) {
+                (Reply::Array(_), Output::Nil) => to.put_no_list(protocol),
+                _ => to.put(&output, protocol),
+            }
             self.replies.pop_front();
         }
     }

@@ -84,6 +84,25 @@ fn who_reads_a_stream_waits_for_new_entries() {
 }
 
 #[test]
+fn a_consumer_stops_waiting_when_its_stream_is_replaced() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        assert_eq!(client.ask("XGROUP CREATE s g $ MKSTREAM").await, "+OK");
+        let mut consumer = waiting(&port, "XREADGROUP GROUP g c BLOCK 9000 STREAMS s >").await;
+        assert_eq!(client.ask("SET s text").await, "+OK");
+        consumer.takes(format!("-{}\r\n", steadfast_raft::data::WRONG_TYPE).as_bytes()).await;
+    });
+}
+
+#[test]
+fn a_missing_array_is_not_a_missing_string() {
+    with_port(1, async |port| {
+        let commands = "LPOP q\r\nLPOP q 1\r\nZMPOP 1 q MIN\r\nXREAD STREAMS q 0";
+        assert_eq!(Client::connect(&port).ask(commands).await, "$-1 *-1 *-1 *-1");
+    });
+}
+
+#[test]
 fn a_wait_ends_in_time_and_not_before() {
     with_port(6, async |port| {
         let mut client = Client::connect(&port);
