@@ -69,6 +69,8 @@ pub const XAUTOCLAIM: Operation = Operation {
 
 /// Entries that `XAUTOCLAIM` takes, unless a client says otherwise, and how many it looks at for each.
 const COUNT: usize = 100;
+/// The largest count that Redis accepts.
+const COUNT_MAX: usize = usize::MAX >> 5;
 const LOOKS_EACH: usize = 10;
 
 fn found<'a>(
@@ -286,7 +288,9 @@ fn claim_next(args: &mut Args<'_>) -> Result<Write, Failure> {
         match option.as_str() {
             "COUNT" if 0 < args.left() => {
                 let asked = integer(args.bytes()?).and_then(|count| usize::try_from(count).ok());
-                count = asked.filter(|count| 0 < *count).ok_or("ERR COUNT must be > 0")?;
+                count = asked
+                    .filter(|count| (1..=COUNT_MAX).contains(count))
+                    .ok_or("ERR COUNT must be > 0")?;
             }
             "JUSTID" => claim.ids_alone = true,
             _ => return Err(SYNTAX_ERROR.into()),

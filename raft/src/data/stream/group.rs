@@ -270,7 +270,7 @@ impl Stream {
 
     /// Returns how many entries came up to this one since the stream began, if that can be told: not behind entries
     /// that were deleted.
-    pub(super) fn read_upto(&self, id: Id) -> Option<u64> {
+    pub fn read_upto(&self, id: Id) -> Option<u64> {
         let (head, len) = (self.head(), self.len() as u64);
         if head.added == 0 {
             return Some(0);

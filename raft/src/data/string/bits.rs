@@ -60,6 +60,9 @@ pub const BITCOUNT: Operation = Operation {
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
+        if args.left() == 1 {
+            return Err(SYNTAX_ERROR.into());
+        }
         let part = if 0 < args.left() {
             let (start, end) = (args.integer()?, args.integer()?);
             Some((start, end, unit(args)?))
@@ -70,6 +73,7 @@ pub const BITCOUNT: Operation = Operation {
             let value = value(view, &key)?.unwrap_or_default();
             let bits = match part {
                 None => 0..8 * value.len(),
+                Some((start, end, _)) if end < start && start < 0 => 0..0,
                 Some((start, end, unit)) => bits(start, end, unit, value.len()),
             };
             Ok(Output::Integer(count(value, bits)))

@@ -55,7 +55,8 @@ fn part(args: &mut Args<'_>) -> Result<Read, Failure> {
     let (key, start, end) = (args.key()?, args.integer()?, args.integer()?);
     Ok(Box::new(move |view| {
         let value = view.string(&key)?.map(|it| it.value().into_bytes()).unwrap_or_default();
-        Ok(Output::Bytes(value.slice(range(start, end, value.len()))))
+        let part = if end < start && start < 0 { 0..0 } else { range(start, end, value.len()) };
+        Ok(Output::Bytes(value.slice(part)))
     }))
 }
 

@@ -113,7 +113,7 @@ fn take_piece(stream: &mut Stream, first: Id, items: &[Vec<u8>]) -> Option<()> {
 
 fn take_group(stream: &mut Stream, kind: u8, input: &mut &[u8]) -> Option<()> {
     let (name, last) = (string(input)?, id(input)?);
-    let read = if kind == FIRST { None } else { Some(number(input)?) };
+    let read = if kind == FIRST { stream.read_upto(last) } else { Some(number(input)?) };
     (stream.group(&name).is_none() && is_name(&name)).then_some(())?;
     // All ones: Redis does not know.
     let group = stream.add_group(&name, last, read.filter(|read| *read != u64::MAX));

@@ -184,3 +184,14 @@ fn items_longer_than_a_value_are_refused() {
     let long = list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
     assert_eq!(round_trip(long).err(), Some(BAD_FORMAT.into()));
 }
+
+#[test]
+fn groups_of_redis_6_get_their_count_of_entries_read() {
+    // No entries, the last id 5-0, and a group `g` that is there.
+    let Some(Collection::Stream(stream)) =
+        collection(stream::FIRST, &mut &bytes("0000050001016705000000")[..])
+    else {
+        panic!("it is a stream")
+    };
+    assert_eq!(stream.group(b"g").unwrap().read, Some(0));
+}
