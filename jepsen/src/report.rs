@@ -478,12 +478,18 @@ pub fn describe(history: &History, operation: &Operation) -> String {
     let key = operation.key.map_or("", |key| history.key(key));
     let (asked, seen) = (value(&operation.value), operation.answer().map(|it| value(&it.value)));
     let what = match operation.function {
-        Function::Read => format!("read {key}: {}", seen.unwrap_or("?".to_owned())),
+        Function::Read | Function::Range => {
+            format!("read {key}: {}", seen.unwrap_or("?".to_owned()))
+        }
         Function::Write => format!("write {key} := {asked}"),
         Function::Cas => format!("cas {key}: {asked}"),
         Function::Delete => format!("delete {key}"),
         Function::Increment => format!("increment {key}: {}", seen.unwrap_or("?".to_owned())),
         Function::Count => format!("count {key}: {}", seen.unwrap_or("?".to_owned())),
+        Function::Append | Function::Enqueue => {
+            format!("push {asked} to {key}: length {}", seen.unwrap_or("?".to_owned()))
+        }
+        Function::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
         Function::Add => format!("add {asked}"),
         Function::ReadAll => format!("read the set: {}", seen.unwrap_or("?".to_owned())),
         Function::List => format!("list after {asked}: {}", seen.unwrap_or("?".to_owned())),

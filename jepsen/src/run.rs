@@ -166,7 +166,7 @@ impl Options {
     pub fn new(setup: Setup, workload: Workload, seed: u64, folder: PathBuf) -> Self {
         Self {
             workload,
-            protocol: Protocol::Http,
+            protocol: workload.protocol(),
             nemeses: Vec::new(),
             setup,
             nodes: 3,

@@ -20,11 +20,11 @@ use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
 
 /// What is known of one counter.
 #[derive(Debug, Default)]
-struct Counter {
+pub(super) struct Counter {
     /// Increments, and then reads, by the sum that they were told.
-    told: Vec<(u64, bool, usize)>,
+    pub(super) told: Vec<(u64, bool, usize)>,
     /// Increments with an unknown outcome.
-    unknown: Vec<usize>,
+    pub(super) unknown: Vec<usize>,
 }
 
 /// Checks all counters, if there are any.
@@ -64,7 +64,7 @@ pub fn counter(history: &History) -> Option<Finding> {
 
 impl Counter {
     /// Goes through the one order that there can be.
-    fn check(&self, operations: &[Operation]) -> Result<(), (String, Vec<usize>)> {
+    pub(super) fn check(&self, operations: &[Operation]) -> Result<(), (String, Vec<usize>)> {
         let mut unknown = self.unknown.iter();
         // The sum so far, and which operation so far began last.
         let (mut sum, mut latest) = (0, None::<usize>);

@@ -445,6 +445,10 @@ fn step(operation: &Operation, answer: Option<&Answer>) -> Option<Step> {
             | Function::Count
             | Function::Transfer
             | Function::Balances
+            | Function::Append
+            | Function::Range
+            | Function::Enqueue
+            | Function::Dequeue
             | Function::Fault
             | Function::Heal
             | Function::Compare

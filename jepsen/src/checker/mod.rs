@@ -12,6 +12,8 @@
 //!   counter        each increment is counted once
 //!   set            what was added is in each later reading of the set
 //!   bank           no money is made or lost, and each reading of a bank is of one state
+//!   append         appends and reads of a list are linearizable
+//!   queue          each item is delivered once and in order, unless a pop had an unknown outcome
 //!   replicas       those of a shard that applied the same entries have the same state
 //!   liveness       after the healing, every shard serves again
 //!   coverage       enough was done, under faults that bit, for green to mean anything
@@ -40,6 +42,7 @@ pub mod bank;
 pub mod counter;
 pub mod coverage;
 pub mod linearizable;
+pub mod lists;
 pub mod set;
 pub mod shards;
 pub mod solvers;
@@ -205,6 +208,8 @@ pub fn check(history: &History, settings: &Settings) -> Results {
     findings.extend(counter(history));
     findings.extend(set(history));
     findings.extend(bank(history));
+    findings.extend(lists::append(history));
+    findings.extend(lists::queue(history));
     findings.extend(replicas(history));
     findings.extend(liveness(history, Duration::from_millis(settings.patience_ms)));
     findings.push(coverage(history, &settings.minima));

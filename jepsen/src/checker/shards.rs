@@ -48,6 +48,10 @@ pub fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Find
             Function::ReadAll
             | Function::List
             | Function::Balances
+            | Function::Append
+            | Function::Range
+            | Function::Enqueue
+            | Function::Dequeue
             | Function::Fault
             | Function::Heal
             | Function::Compare

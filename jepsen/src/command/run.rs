@@ -51,9 +51,10 @@ pub struct Run {
     #[arg(long, value_name = "NAME", default_value = "register")]
     workload: Workload,
 
-    /// What clients speak: HTTP, or the Redis protocol with `register`, `cas`, `counter` and `set`
-    #[arg(long, value_name = "NAME", default_value = "http")]
-    protocol: Protocol,
+    /// What clients speak: HTTP, or the Redis protocol with `register`, `cas`, `counter` and `set` [default: http;
+    /// redis with `append` and `queue`]
+    #[arg(long, value_name = "NAME")]
+    protocol: Option<Protocol>,
 
     /// What is broken, several with commas; `none`: nothing [default: kill,partition,pause; with
     /// --endpoint none, where there is transfer alone]
@@ -139,11 +140,17 @@ impl Run {
 
     /// Returns what this means.
     fn options(&self, ours: bool, setup: Setup) -> Result<Options, String> {
-        let unspoken = if ours { self.workload.unspoken(self.protocol) } else { None };
-        if let Some(why) = unspoken {
-            return Err(format!("--protocol redis --workload {}: {why}", self.workload.name()));
+        let protocol =
+            self.protocol.unwrap_or(if ours { self.workload.protocol() } else { Protocol::Http });
+        if let Some(why) = self.workload.unspoken(protocol) {
+            let with = match protocol {
+                Protocol::Redis => "--protocol redis",
+                Protocol::Http if ours => "--protocol http",
+                Protocol::Http => "--endpoint",
+            };
+            return Err(format!("{with} --workload {}: {why}", self.workload.name()));
         }
-        if !ours && self.protocol == Protocol::Redis {
+        if !ours && protocol == Protocol::Redis {
             return Err("--protocol redis: with --endpoint clients speak HTTP".to_owned());
         }
         let schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
@@ -182,7 +189,7 @@ impl Run {
         }
         let folder = folder(self.dir.as_deref(), self.workload.name(), seed)?;
         Ok(Options {
-            protocol: self.protocol,
+            protocol,
             nemeses,
             nodes: self.nodes,
             shards: self.shards,

@@ -102,14 +102,14 @@ impl TestAll {
 
     fn common(&self, setup: Setup, quiet: bool) -> Result<Common, String> {
         let seed = self.seed.unwrap_or_else(|| match self.profile {
-            Profile::Ci | Profile::Cache => 1,
+            Profile::Ci | Profile::Cache | Profile::Lists => 1,
             Profile::Nightly => rand::random::<u32>().into(),
         });
         let folder = folder(self.dir.as_deref(), &self.profile_name(), seed)?;
         // On a machine that has much else to do a phase may be nearly over when it begins.
         let little = Minima { ok: 50, ok_per_function: 0, ok_per_phase: 0, ..Minima::default() };
         let minima = match self.profile {
-            Profile::Ci | Profile::Cache => Minima { ok_per_shard: 0, ..little },
+            Profile::Ci | Profile::Cache | Profile::Lists => Minima { ok_per_shard: 0, ..little },
             Profile::Nightly => Minima::default(),
         };
         if !quiet {
@@ -226,6 +226,8 @@ enum Profile {
     Ci,
     /// A cache whose nodes have too little room, within a minute
     Cache,
+    /// Lists and queues, under kills, partitions and pauses
+    Lists,
     /// Every workload under every fault, for hours
     Nightly,
 }
@@ -246,7 +248,7 @@ struct Cell {
 impl Cell {
     fn new(workload: Workload, nemeses: &[Nemesis], seconds: u64) -> Self {
         let (nemeses, time) = (nemeses.to_vec(), Duration::from_secs(seconds));
-        Self { workload, protocol: Protocol::Http, nemeses, time }
+        Self { workload, protocol: workload.protocol(), nemeses, time }
     }
 
     /// Returns the same over the Redis protocol.
@@ -291,6 +293,10 @@ impl Profile {
                 Cell::new(Workload::Cache, &[Kill, Transfer], 10),
                 Cell::new(Workload::Cache, &[Partition, Snapshot], 10),
             ],
+            Self::Lists => vec![
+                Cell::new(Workload::Append, &[Kill, Partition, Pause], 25),
+                Cell::new(Workload::Queue, &[Kill, Partition, Pause], 25),
+            ],
             Self::Nightly => {
                 let under = |workload: &Workload| {
                     let workload = *workload;
@@ -298,7 +304,9 @@ impl Profile {
                     let mut cells: Vec<_> =
                         each.map(|nemesis| Cell::new(workload, &[*nemesis], 60)).collect();
                     cells.push(Cell::new(workload, &[Kill, Partition, Pause], 60));
-                    if workload.unspoken(Protocol::Redis).is_none() {
+                    if workload.protocol() == Protocol::Http
+                        && workload.unspoken(Protocol::Redis).is_none()
+                    {
                         cells.push(Cell::new(workload, &[Kill, Partition, Pause], 60).over_redis());
                     }
                     cells.push(Cell::new(workload, &[Membership, Kill, Partition], 90));
@@ -452,8 +460,9 @@ mod tests {
         for profile in [Profile::Ci, Profile::Nightly] {
             let cells = profile.cells();
             for workload in Workload::value_variants() {
-                // It has a profile of its own.
-                let is_elsewhere = profile == Profile::Ci && *workload == Workload::Cache;
+                // These have profiles of their own.
+                let is_elsewhere = profile == Profile::Ci
+                    && matches!(workload, Workload::Cache | Workload::Append | Workload::Queue);
                 let is_here = cells.iter().any(|cell| cell.workload == *workload);
                 assert!(is_here != is_elsewhere, "{workload:?}");
             }

@@ -205,6 +205,14 @@ pub enum Function {
     Transfer,
     /// Reads all accounts of a bank, its key, at once.
     Balances,
+    /// Appends its value to a list; the answer is the new length.
+    Append,
+    /// Reads a whole list, in order.
+    Range,
+    /// Pushes its value to the end of a queue; the answer is the new length.
+    Enqueue,
+    /// Pops the first item of a queue; the value is null if it is empty.
+    Dequeue,
     /// Breaks something, until [`Function::Heal`].
     Fault,
     /// Repairs what was broken.
@@ -218,7 +226,16 @@ pub enum Function {
 impl Function {
     /// Returns whether its value is what it was told, and not what it was to write.
     pub fn reads(self) -> bool {
-        matches!(self, Self::Read | Self::ReadAll | Self::List | Self::Increment | Self::Count)
+        matches!(
+            self,
+            Self::Read
+                | Self::ReadAll
+                | Self::List
+                | Self::Increment
+                | Self::Count
+                | Self::Range
+                | Self::Dequeue
+        )
     }
 
     /// Returns what it is called, here and in histories.
@@ -235,6 +252,10 @@ impl Function {
             Self::List => "list",
             Self::Transfer => "transfer",
             Self::Balances => "balances",
+            Self::Append => "append",
+            Self::Range => "range",
+            Self::Enqueue => "enqueue",
+            Self::Dequeue => "dequeue",
             Self::Fault => "fault",
             Self::Heal => "heal",
             Self::Compare => "compare",

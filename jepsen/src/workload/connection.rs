@@ -104,6 +104,14 @@ impl Connection {
         }
     }
 
+    /// Returns a connection that speaks the Redis protocol.
+    pub(super) fn redis(&mut self) -> &mut redis::Connection {
+        match self {
+            Self::Redis(connection) => connection,
+            Self::Http(_) => unreachable!("what the workload can speak was checked"),
+        }
+    }
+
     /// Reads a key.
     pub(super) async fn get(&mut self, key: &str, mode: Mode) -> Result<Reply, Failure> {
         let client = match self {

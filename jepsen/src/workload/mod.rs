@@ -8,6 +8,8 @@
 //! | `ttl` | write keys for 50 ms to 5 s, or for good, and read them in all three modes | a key expires by log time: not earlier, not later, and for ever |
 //! | `cache` | the same as in `register`, with many keys and large values, at nodes whose memory holds a part of them | a key may vanish at any time, and what is gone does not come back; else as `register` |
 //! | `bank` | move money between accounts of one slot, and read all of them at once | no money is made or lost, and each reading is of one state |
+//! | `append` | append to a few lists, and read them whole | each list is linearizable |
+//! | `queue` | push to a few lists and pop from them, mostly by blocking pops; at the end drain them | each item is delivered once and in order, unless a pop had an unknown outcome |
 //! | `set` | add elements, each a key of its own, and list them; at the end all through every node | an element that was acknowledged is in the set, one that certainly failed is not |
 //!
 //! Values come from one counter, so each says which write it is of. Clients wait for one answer
@@ -36,6 +38,7 @@ use crate::history::{Mode, Recorder};
 
 mod bank;
 mod connection;
+mod lists;
 mod redis;
 mod registers;
 mod session;
@@ -72,6 +75,10 @@ pub enum Workload {
     Set,
     /// Money that is moved between accounts, several keys at once.
     Bank,
+    /// Lists that are appended to and read.
+    Append,
+    /// Queues with blocking pops.
+    Queue,
 }
 
 /// What clients speak.
@@ -95,11 +102,21 @@ impl Workload {
             Self::Cache => "cache",
             Self::Set => "set",
             Self::Bank => "bank",
+            Self::Append => "append",
+            Self::Queue => "queue",
         }
+    }
+
+    /// Returns what its clients speak by default.
+    pub fn protocol(self) -> Protocol {
+        if matches!(self, Self::Append | Self::Queue) { Protocol::Redis } else { Protocol::Http }
     }
 
     /// Returns why its clients cannot speak this, if they cannot.
     pub fn unspoken(self, protocol: Protocol) -> Option<&'static str> {
+        if protocol == Protocol::Http && self.protocol() == Protocol::Redis {
+            return Some("its clients speak only the Redis protocol");
+        }
         let needs_versions =
             matches!(self, Self::Ttl | Self::Cache | Self::Bank) && protocol == Protocol::Redis;
         needs_versions.then_some(
@@ -133,6 +150,8 @@ impl Workload {
             // Many clients for one key.
             Self::Cas => (shards, 1000),
             Self::Counter | Self::Bank => (shards, 2000),
+            // Each read puts a whole list into the history, and each unknown pop excuses a later loss in its queue.
+            Self::Append | Self::Queue => (shards, 200),
             // Time between two writes of a key; and one of unknown outcome spoils what comes after.
             Self::Ttl => (shards.saturating_mul(10), 150),
             Self::Register => (shards.saturating_mul(2), 1000),
@@ -152,6 +171,7 @@ impl Workload {
             match self {
                 Self::Set => clients.spawn(set::run(session)),
                 Self::Bank => clients.spawn(bank::run(session)),
+                Self::Append | Self::Queue => clients.spawn(lists::run(session, self)),
                 Self::Register | Self::Cas | Self::Counter | Self::Ttl | Self::Cache => {
                     clients.spawn(registers::run(session, registers::mix(self)))
                 }
@@ -174,6 +194,7 @@ impl Workload {
             }
             Self::Set => set::read_all(shared).await,
             Self::Bank => bank::read_all(shared).await,
+            Self::Append | Self::Queue => lists::read_all(self, shared).await,
         }
     }
 

@@ -27,6 +27,8 @@ use crate::workload::connection::{Expected, FOREIGN, Failure, Leader, Reply, See
 
 /// What errors begin with that say that nothing was applied.
 const NOT_APPLIED: [&str; 5] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "OOM"];
+/// How long a pop blocks, in seconds: well within the shortest timeout of a client.
+const BLOCK_SECONDS: &str = "0.05";
 
 /// A connection to one node, made when it is needed.
 #[derive(Debug)]
@@ -117,6 +119,43 @@ impl Connection {
         };
         let Word::Number(sum) = sum else { return Err(self.failure(sum)) };
         Ok(self.reply(Value::One(u64::try_from(sum).unwrap_or(FOREIGN))))
+    }
+
+    /// Appends an item to a list, and returns its length.
+    pub(super) async fn push(&mut self, key: &str, item: u64) -> Result<Reply, Failure> {
+        let [len] = self.ask([&["RPUSH", key, &item.to_string()]]).await?;
+        let Word::Number(len) = len else { return Err(self.failure(len)) };
+        Ok(self.reply(Value::One(u64::try_from(len).unwrap_or(FOREIGN))))
+    }
+
+    /// Reads a whole list.
+    pub(super) async fn range(&mut self, key: &str) -> Result<Reply, Failure> {
+        let [items] = self.ask([&["LRANGE", key, "0", "-1"]]).await?;
+        let Word::List(items) = items else { return Err(self.failure(items)) };
+        let items = items.into_iter().map(|it| Ok(self.saw(it)?.map_or(FOREIGN, |saw| saw.value)));
+        Ok(self.reply(Value::Many(items.collect::<Result<_, Failure>>()?)))
+    }
+
+    /// Pops the first item of a list.
+    pub(super) async fn pop(&mut self, key: &str) -> Result<Reply, Failure> {
+        let [item] = self.ask([&["LPOP", key]]).await?;
+        self.popped(item)
+    }
+
+    /// The same, waiting for one. A timeout says that nothing was taken, not that the list was empty.
+    pub(super) async fn blocking_pop(&mut self, key: &str) -> Result<Reply, Failure> {
+        match self.ask([&["BLPOP", key, BLOCK_SECONDS]]).await? {
+            [Word::List(mut pair)] if pair.len() == 2 => self.popped(pair.remove(1)),
+            [Word::Nil] => {
+                let leader = Some(Leader::At(self.address));
+                Err(Failure { leader, ..Failure::new(Kind::Fail, "no item came".to_owned()) })
+            }
+            [other] => Err(self.failure(other)),
+        }
+    }
+
+    fn popped(&self, item: Word) -> Result<Reply, Failure> {
+        Ok(self.reply(self.saw(item)?.map_or(Value::Null, |saw| Value::One(saw.value))))
     }
 
     /// Has the next transaction fail if the key changes from now on, and sees that it is as it was seen.

@@ -66,7 +66,7 @@ pub(super) fn mix(workload: Workload) -> &'static [(Act, u32)] {
             (Read(Lease), 20),
             (Read(Stale), 20),
         ],
-        Workload::Set | Workload::Bank => &[],
+        Workload::Set | Workload::Bank | Workload::Append | Workload::Queue => &[],
     }
 }
 

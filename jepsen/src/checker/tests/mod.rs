@@ -3,4 +3,5 @@
 
 mod banks;
 mod histories;
+mod lists;
 mod registers;

@@ -1,0 +1,156 @@
+//! Checkers of lists and queues. Items are unique, so each names the push that it came from.
+//!
+//! **`append`.** An append is told its position, and a read shows the position of each item. If they all agree, what is
+//! left to check is the list's length, which is a counter: [`super::counter`] decides whether that is linearizable.
+//!
+//! **`queue`.** Each pop proves that certain items were gone when it ended: those acknowledged before its own item was
+//! pushed or, if it found the queue empty, before it began. Each of them must have been delivered by a pop that had
+//! begun by then, or be explained by a pop of unknown outcome. Such a pop explains one item at most.
+
+use std::collections::BTreeMap;
+
+use crate::checker::counter::Counter;
+use crate::checker::{CounterExample, Finding, Verdict};
+use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
+
+/// What is wrong, and the operations that show it.
+type Violation = (String, Vec<usize>);
+
+/// The operations on one key that may have taken effect, by their places in the history.
+#[derive(Debug, Default)]
+struct List {
+    /// By item.
+    pushes: BTreeMap<u64, usize>,
+    /// Reads or pops, in the order in which they began.
+    observers: Vec<usize>,
+}
+
+/// Checks all lists that were appended to or read, if there are any.
+pub fn append(history: &History) -> Option<Finding> {
+    check(history, "append", [Function::Append, Function::Range], List::check_appends)
+}
+
+/// Checks all queues, if there are any.
+pub fn queue(history: &History) -> Option<Finding> {
+    check(history, "queue", [Function::Enqueue, Function::Dequeue], List::check_queue)
+}
+
+/// `judge` returns how many acknowledged items of a list nobody looked for afterwards.
+fn check(
+    history: &History,
+    checker: &'static str,
+    functions: [Function; 2],
+    judge: fn(&List, &[Operation]) -> Result<usize, Violation>,
+) -> Option<Finding> {
+    let (mut lists, mut unknown) = (BTreeMap::<KeyId, List>::new(), 0);
+    for (place, operation) in history.operations.iter().enumerate() {
+        let is_ours = functions.contains(&operation.function);
+        let Some(key) = operation.key.filter(|_| is_ours) else { continue };
+        let list = lists.entry(key).or_default();
+        unknown += usize::from(matches!(operation.outcome, Outcome::Open(..)));
+        match (&operation.outcome, &operation.value) {
+            (Outcome::Fail(..), _) => {}
+            (_, Value::One(item)) => drop(list.pushes.insert(*item, place)),
+            _ => list.observers.push(place),
+        }
+    }
+    let verdicts = lists.iter().map(|(key, list)| match judge(list, &history.operations) {
+        Ok(0) => Verdict::Valid,
+        Ok(unread) => {
+            Verdict::Unknown(format!("{unread} items of {} were never read", history.key(*key)))
+        }
+        Err((why, places)) => Verdict::Invalid(CounterExample::of(history, why, places)),
+    });
+    let verdict = verdicts.reduce(Verdict::and)?;
+    let (keys, items) = (lists.len(), lists.values().map(|it| it.pushes.len()).sum::<usize>());
+    let grounds = format!("{items} items in {keys} lists, {unknown} operations of unknown outcome");
+    Some(Finding { checker, verdict, grounds })
+}
+
+fn result(operation: &Operation) -> Option<&Value> {
+    operation.answer().map(|answer| &answer.value)
+}
+
+impl List {
+    /// Returns the push of an item that the operation at `seen_by` returned.
+    fn origin(&self, all: &[Operation], item: u64, seen_by: usize) -> Result<usize, Violation> {
+        let push = self.pushes.get(&item).copied();
+        let push = push.filter(|push| all[*push].call.index < all[seen_by].end_index());
+        push.ok_or_else(|| (format!("item {item} was refused, or not pushed yet"), vec![seen_by]))
+    }
+
+    fn check_appends(&self, all: &[Operation]) -> Result<usize, Violation> {
+        // For each push its position, from 1, and the operation that says so.
+        let mut positions = BTreeMap::new();
+        for &push in self.pushes.values() {
+            if let Some(Value::One(position)) = result(&all[push]) {
+                positions.insert(push, (*position, push));
+            }
+        }
+        let (mut length, mut longest) = (Counter::default(), 0);
+        for &read in &self.observers {
+            let Some(Value::Many(items)) = result(&all[read]) else { continue };
+            for (position, &item) in (1..).zip(items) {
+                let push = self.origin(all, item, read)?;
+                let (known, witness) = *positions.entry(push).or_insert((position, read));
+                if known != position {
+                    let why = format!("item {item} is at positions {known} and {position}");
+                    return Err((why, vec![witness, read]));
+                }
+            }
+            length.told.push((items.len() as u64, true, read));
+            longest = longest.max(items.len() as u64);
+        }
+        for push in self.pushes.values() {
+            match positions.get(push) {
+                Some((position, _)) => length.told.push((*position, false, *push)),
+                None => length.unknown.push(*push),
+            }
+        }
+        length.told.sort_unstable();
+        length.unknown.sort_unstable();
+        length.check(all).map_err(|(why, places)| (format!("the list's length: {why}"), places))?;
+        Ok(positions.values().filter(|(position, _)| longest < *position).count())
+    }
+
+    fn check_queue(&self, all: &[Operation]) -> Result<usize, Violation> {
+        // A proof is a moment and a pop: what was acknowledged before the one was gone when the other ended.
+        let (mut delivered, mut proofs, mut unknown) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for &pop in &self.observers {
+            match result(&all[pop]) {
+                Some(&Value::One(item)) => {
+                    proofs.push((all[self.origin(all, item, pop)?].call.index, pop));
+                    if let Some(other) = delivered.insert(item, pop) {
+                        return Err((format!("item {item} was delivered twice"), vec![other, pop]));
+                    }
+                }
+                Some(_) => proofs.push((all[pop].call.index, pop)),
+                None => unknown.push(pop),
+            }
+        }
+        let mut pushes: Vec<_> = self.pushes.iter().map(|(item, push)| (*item, *push)).collect();
+        pushes.retain(|(_, push)| all[*push].answer().is_some());
+        // In this order the items' deadlines ascend, so each may take the earliest unknown pop that is left.
+        pushes.sort_unstable_by_key(|(_, push)| all[*push].end_index());
+        proofs.sort_unstable_by_key(|(_, pop)| all[*pop].end_index());
+        let (mut proofs, mut unknown, mut unread) = (proofs.iter().peekable(), unknown.iter(), 0);
+        for (item, push) in pushes {
+            while proofs.next_if(|(moment, _)| *moment < all[push].end_index()).is_some() {}
+            let Some(&&(_, proof)) = proofs.peek() else {
+                unread += usize::from(!delivered.contains_key(&item));
+                continue;
+            };
+            let in_time = |pop: &usize| all[*pop].call.index < all[proof].end_index();
+            match delivered.get(&item) {
+                Some(pop) if !in_time(pop) => {
+                    return Err((format!("a pop skipped item {item}"), vec![push, proof, *pop]));
+                }
+                None if !unknown.next().is_some_and(in_time) => {
+                    return Err((format!("item {item} was lost"), vec![push, proof]));
+                }
+                Some(_) | None => {}
+            }
+        }
+        Ok(unread)
+    }
+}
