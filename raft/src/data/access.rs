@@ -94,6 +94,7 @@ impl Permission {
         let operation = Operation::numbered(number).expect("calls are of listed operations");
         let group = match OPERATION_PATHS[usize::from(number) - 1] {
             ["string", "bits" | "bitfield"] => "bitmap",
+            ["string", "hyperloglog"] => "hyperloglog",
             ["key", "lease"] => "string",
             ["key", _] => "keyspace",
             ["zset", "geo"] => "geo",

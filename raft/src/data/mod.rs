@@ -30,6 +30,7 @@ use crate::types::{Key, LogTime, Revision, Slot};
 
 pub mod access;
 pub mod args;
+pub mod bloom;
 pub mod collection;
 pub mod given;
 pub mod hash;
@@ -264,6 +265,18 @@ operations![
     &stream::info::XINFO,
     &stream::parts::XLOAD,
     &key::lease::MISSLEASE,
+    &string::hyperloglog::PFADD,
+    &string::hyperloglog::PFCOUNT,
+    &bloom::add::BF_RESERVE,
+    &bloom::add::BF_ADD,
+    &bloom::add::BF_MADD,
+    &bloom::add::BF_INSERT,
+    &bloom::add::BF_LOAD,
+    &bloom::get::BF_EXISTS,
+    &bloom::get::BF_MEXISTS,
+    &bloom::get::BF_CARD,
+    &bloom::get::BF_INFO,
+    &string::hyperloglog::PFMERGE,
     &script::FCALL,
     &script::FCALL_RO,
 ];
@@ -343,7 +356,7 @@ pub enum Run {
     Read(fn(&mut Args<'_>) -> Result<Read, Failure>),
     /// It may write: a value more than its words have, at most.
     Write(fn(&mut Args<'_>) -> Result<Write, Failure>),
-    /// It may write what other keys hold, or what its words have packed. Nobody can say how much before.
+    /// It may write far more than its words: what other keys hold, what the words have packed, or whole blocks.
     Copy(fn(&mut Args<'_>) -> Result<Write, Failure>),
     /// It asks for a script, of which the log has only what it did: see [`script`].
     Script(fn(&mut Args<'_>) -> Result<(), Failure>),
@@ -564,6 +577,14 @@ impl Call {
     /// Whether it may change anything.
     pub fn writes(&self) -> bool {
         Operation::numbered(self.operation).is_some_and(Operation::writes)
+    }
+
+    /// Whether nil from it stands for a missing array, which RESP2 tells from a missing string.
+    pub fn returns_array(&self) -> bool {
+        Operation::numbered(self.operation).is_some_and(|it| match it.name {
+            "LPOP" | "RPOP" => 1 < self.words.len(),
+            name => matches!(name, "LMPOP" | "ZMPOP" | "XREAD" | "XREADGROUP"),
+        })
     }
 
     /// Whether it may write more than its words and a value.

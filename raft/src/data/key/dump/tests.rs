@@ -165,3 +165,33 @@ proptest! {
         drop(restored(&payload));
     }
 }
+
+#[test]
+fn bloom_filters_are_restored_as_they_were_dumped() {
+    let mut filter = Bloom::default();
+    assert!(filter.load(&bytes("000000000000000000000000000000050002070000000000000001")));
+    assert!(filter.load(&[bytes("0001000000000000"), vec![7; 64]].concat()));
+    assert_eq!(round_trip(filter.clone().into()), Ok(Content::Collection(filter.into())));
+}
+
+fn round_trip(collection: Collection) -> Result<Content, Failure> {
+    let key = Key::try_from(Bytes::from("k")).unwrap();
+    restored(&dumped(&Stored::collected(&key, collection, Revision(1), None)))
+}
+
+#[test]
+fn items_longer_than_a_value_are_refused() {
+    let long = list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
+    assert_eq!(round_trip(long).err(), Some(BAD_FORMAT.into()));
+}
+
+#[test]
+fn groups_of_redis_6_get_their_count_of_entries_read() {
+    // No entries, the last id 5-0, and a group `g` that is there.
+    let Some(Collection::Stream(stream)) =
+        collection(stream::FIRST, &mut &bytes("0000050001016705000000")[..])
+    else {
+        panic!("it is a stream")
+    };
+    assert_eq!(stream.group(b"g").unwrap().read, Some(0));
+}
