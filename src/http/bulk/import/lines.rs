@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use steadfast_cli::api::bulk::{End, Line, Manifest};
 use steadfast_cli::api::command::Word;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::call::Call;
+use steadfast_raft::command::call::{Call, Output};
 use steadfast_raft::data::Failure;
 use steadfast_raft::data::number::float;
 use steadfast_raft::limits;
@@ -20,7 +20,7 @@ use steadfast_raft::types::{Key, Revision, TtlMs, Value};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Fate, passes};
-use crate::http::problem::refused;
+use crate::http::problem::{Wanted, refused, request_error};
 use crate::http::{body, ops};
 
 /// A body, read line by line: it holds the line that it reads, and what came with it.
@@ -321,9 +321,27 @@ pub(super) struct Place<'a> {
 /// Why a collection is not stored.
 #[derive(Debug)]
 pub(super) struct Unwritten {
-    pub(super) error: RequestError,
+    pub(super) problem: Box<Problem>,
     /// Whether a part of it is.
     pub(super) in_part: bool,
+}
+
+impl Unwritten {
+    pub(super) fn by(error: &RequestError, node: &Node, in_part: bool) -> Self {
+        Self { problem: request_error(error, Wanted::Write, &node.status()), in_part }
+    }
+}
+
+/// Fails if a call did. The others of its batch have taken effect.
+fn check_outputs(outputs: &[Output]) -> Result<(), Unwritten> {
+    let failed =
+        outputs.iter().find_map(|it| if let Output::Failed(why) = it { Some(why) } else { None });
+    failed.map_or(Ok(()), |why| {
+        Err(Unwritten {
+            problem: refused(409, "command-failed", "Items were not stored", why, ""),
+            in_part: true,
+        })
+    })
 }
 
 /// Stores a collection, a command at a time.
@@ -349,12 +367,15 @@ pub(super) async fn store(
             calls.extend(ttl.map(|ttl| parse(b"PEXPIRE", vec![word(), ttl.0.to_string().into()])));
             let watched = (if_absent && !in_part).then(|| (key.clone(), Revision(0)));
             let error = match node.run_if(watched.into_iter().collect(), calls, deadline).await {
-                Ok(done) if done.outputs.is_some() => break,
-                Ok(_) => return Ok(Fate::Kept),
+                Ok(done) => {
+                    let Some(outputs) = done.outputs else { return Ok(Fate::Kept) };
+                    check_outputs(&outputs)?;
+                    break;
+                }
                 Err(error) => error,
             };
             if !passes(&error, deadline).await {
-                return Err(Unwritten { error, in_part });
+                return Err(Unwritten::by(&error, node, in_part));
             }
         }
         in_part = true;

@@ -309,11 +309,11 @@ impl Import<'_> {
         last_done: u64,
         upto: u64,
     ) -> Box<Problem> {
-        let (first, Unwritten { error, .. }) = failed.first_key_value().expect("something failed");
+        let (first, Unwritten { problem, .. }) =
+            failed.first_key_value().expect("something failed");
         self.done.lines = first - 1;
-        let problem = *request_error(error, Wanted::Write, &self.node.status());
-        let is_unknown =
-            |it: &Unwritten| it.in_part || matches!(it.error, RequestError::Unknown(_));
+        let problem = Problem::clone(problem);
+        let is_unknown = |it: &Unwritten| it.in_part || it.problem.outcome == Outcome::Unknown;
         let unknown = failed.values().any(is_unknown);
         if !unknown && last_done < *first {
             return self.stopped_by(problem);
@@ -452,7 +452,7 @@ async fn store(
             Err(error) => error,
         };
         if !passes(&error, deadline).await {
-            return Err(Unwritten { error, in_part: false });
+            return Err(Unwritten::by(&error, node, false));
         }
     }
 }
@@ -487,6 +487,24 @@ mod tests {
 
     use super::lines::{Lives, parse as parse_line};
     use super::*;
+
+    #[test]
+    fn items_that_their_key_refuses_stop_the_import() {
+        crate::resp::tests::with_node(1, async |node| {
+            let phase = tokio::sync::watch::Sender::default();
+            let send = async |target: &str, line: &'static str| {
+                let request =
+                    Request::post(target).header("content-type", NDJSON).body(line.into());
+                Box::pin(import(&node, Draining::new(phase.subscribe(), None), request.unwrap()))
+                    .await
+            };
+            send("/v1/import", r#"{"key": "a", "value": "text"}"#).await.unwrap();
+            let more = r#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
+            let Stopped { problem, lines } =
+                send("/v1/import?first_line=2", more).await.unwrap_err();
+            assert!(lines == 1 && problem.detail.contains("WRONGTYPE"), "{problem:?}");
+        });
+    }
 
     fn put(text: &str) -> Put {
         let typed = parse_line(text.as_bytes()).expect("a good line");
