@@ -13,6 +13,7 @@ use steadfast_cli::api::cache::Rank;
 use steadfast_cli::api::cluster::InitRequest;
 use steadfast_cli::api::ops::Op;
 use steadfast_cli::api::txn::{TxnCondition, TxnRequest};
+use steadfast_cli::api::users::{RoleRequest, TokenRequest, UserRequest};
 use steadfast_cli::client::cache::Caching;
 use steadfast_cli::client::incr::Incr;
 use steadfast_cli::client::kv::{Condition, Consistency};
@@ -140,11 +141,26 @@ pub(crate) async fn members(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
+/// Who may do what.
+pub(crate) async fn users(client: &Client) -> Result<(), Error> {
+    let role = RoleRequest { write: vec!["example/".to_owned()], ..RoleRequest::default() };
+    client.set_role("example", &role).await?;
+    let user = UserRequest { roles: Some(vec!["example".to_owned()]), ..UserRequest::default() };
+    client.set_user("example", &user).await?;
+    client.create_token("example", "first", &TokenRequest::default()).await?;
+    println!("{} users", client.users().await?.users.len());
+    client.revoke_token("example", "first").await?;
+    client.delete_user("example").await?;
+    client.delete_role("example").await?;
+    Ok(())
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let client = Client::new(&ENDPOINTS_DEFAULT.map(str::to_owned), None)?.routed();
     keys(&client).await?;
     many(&client).await?;
     cluster(&client).await?;
+    users(&client).await?;
     members(&client).await
 }

@@ -130,22 +130,7 @@ impl Gate {
             }
             Edit::AddToken { user, ref token, overlap_ms } => {
                 let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
-                let name = checked_name(&token.name)?;
-                user.tokens.retain(|old| old.is_valid(now_ms));
-                let was_unlimited =
-                    user.tokens.iter().any(|old| old.name == name && old.expires_at_ms.is_none());
-                for old in user.tokens.iter_mut().filter(|old| old.name == name) {
-                    let taken =
-                        || format!("there is a token {name}: to replace it, give an overlap");
-                    let end_ms = now_ms + overlap_ms.ok_or_else(|| EditError::InUse(taken()))?;
-                    if !was_unlimited && token.expires_at_ms.is_none() {
-                        return Err(EditError::Invalid(format!(
-                            "the token {name} expires: give its successor a ttl, too"
-                        )));
-                    }
-                    old.expires_at_ms = Some(old.expires_at_ms.map_or(end_ms, |ms| ms.min(end_ms)));
-                }
-                user.tokens.push(token.clone());
+                add_token(user, token, overlap_ms, now_ms)?;
             }
             Edit::RevokeToken { user, token } => {
                 let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
@@ -179,6 +164,30 @@ impl Gate {
         }
         Ok(())
     }
+}
+
+fn add_token(
+    user: &mut User,
+    token: &UserToken,
+    overlap_ms: Option<u64>,
+    now_ms: u64,
+) -> Result<(), EditError> {
+    let name = checked_name(&token.name)?;
+    user.tokens.retain(|old| old.is_valid(now_ms));
+    let was_unlimited =
+        user.tokens.iter().any(|old| old.name == name && old.expires_at_ms.is_none());
+    for old in user.tokens.iter_mut().filter(|old| old.name == name) {
+        let taken = || format!("there is a token {name}: to replace it, give an overlap");
+        let end_ms = now_ms + overlap_ms.ok_or_else(|| EditError::InUse(taken()))?;
+        if !was_unlimited && token.expires_at_ms.is_none() {
+            return Err(EditError::Invalid(format!(
+                "the token {name} expires: give its successor a ttl, too"
+            )));
+        }
+        old.expires_at_ms = Some(old.expires_at_ms.map_or(end_ms, |ms| ms.min(end_ms)));
+    }
+    user.tokens.push(token.clone());
+    Ok(())
 }
 
 /// Refuses what passes a bound, or names a role that is not there.

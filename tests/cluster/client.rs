@@ -291,6 +291,7 @@ fn every_call_of_the_example_succeeds() {
         every_call::keys(&client).await.expect("keys");
         every_call::many(&client).await.expect("many keys");
         every_call::cluster(&client).await.expect("the cluster");
+        every_call::users(&client).await.expect("its users");
         every_call::members(&client).await.expect("its members");
     });
 }
