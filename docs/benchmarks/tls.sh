@@ -33,6 +33,9 @@ admin cluster init --node "$(peer 4)" --node "$(peer 5)" --node "$(peer 6)" >/de
 admin role set app --write app/ >/dev/null
 admin user set app --role app >/dev/null
 token=$(admin token create app bench)
+seq -f "{\"key\": \"app/%g\", \"value\": \"$(printf %0256d 0)\"}" 500 >keys.ndjson
+"$binary" -q import keys.ndjson --endpoint "$(http 1)" >/dev/null
+admin import keys.ndjson >/dev/null
 
 cat >load.lua <<'LUA'
 local requests = {}
@@ -43,7 +46,7 @@ end
 function request() return requests[math.random(#requests)] end
 LUA
 rate() {
-    wrk -t1 -c64 -d4s -s load.lua -H "Authorization: Bearer $token" "$2" -- "$1" |
+    wrk -t1 -c64 -d4s --timeout 10s -s load.lua -H "Authorization: Bearer $token" "$2" -- "$1" |
         awk '/Non-2xx|Socket errors/ { print >"/dev/stderr"; exit 1 } /Requests\/sec/ { print $2 }'
 }
 for method in PUT GET; do
