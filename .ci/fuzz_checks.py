@@ -16,6 +16,7 @@ BEYOND_SCHEMAS = {
     "bad-manifest": "the same of its first line",
     "bad-max-staleness": "it goes with consistency=stale alone",
     "bad-min-revision": "the same",
+    "bad-namespace": "prefixes must not overlap, and policies are any text to the schema",
     "bad-parameter": "the bound of a prefix counts bytes",
     "bad-ttl": "a bound of a hundred years, in any unit",
     "bad-user": "prefixes and rules are any text to the schema",
@@ -23,6 +24,7 @@ BEYOND_SCHEMAS = {
     "body-timeout": "timeout=1ms may be over before the body is there",
     "key-needs-key64": "what a client library makes of dots in a path is its own matter",
     "repeated-parameter": "start and cursor, prefix and prefix64",
+    "value-too-large": "a namespace may have a limit of its own",
 }
 # Statuses that depend on what is stored and on the time that is given, not on the request's form.
 DEPENDING = {304, 307, 404, 409, 412, 421, 422, 503, 504, 507}

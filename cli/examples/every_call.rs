@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use steadfast_cli::api::cache::Rank;
 use steadfast_cli::api::cluster::InitRequest;
+use steadfast_cli::api::namespace::NamespaceRequest;
 use steadfast_cli::api::ops::Op;
 use steadfast_cli::api::txn::{TxnCondition, TxnRequest};
 use steadfast_cli::client::cache::Caching;
@@ -113,6 +114,13 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     // Which keys go when a node is full. By default none do.
     let policy = client.eviction().await?.policy;
     println!("a full node has the policy {}", client.set_eviction(&policy).await?.policy);
+
+    // A prefix with a quota of its own.
+    let quota = Some("64MiB".to_owned());
+    let pages = NamespaceRequest { prefix: "page:".to_owned(), quota, ..Default::default() };
+    client.set_namespace("pages", &pages).await?;
+    println!("{} namespace", client.namespaces().await?.namespaces.len());
+    client.delete_namespace("pages").await?;
 
     let cache = client.cache(endpoint).await?;
     println!("{} hits, {} misses, {} evicted", cache.hits, cache.misses, cache.evicted);

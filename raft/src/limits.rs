@@ -89,6 +89,10 @@ pub const READS_PER_ENTRY_MAX: usize = 4_096;
 pub const READS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Time between two looks at how full a node is.
 pub const ROOM_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Most namespaces of a cluster. Entries name one by a byte.
+pub const NAMESPACES_MAX: usize = 64;
+/// Longest name of a namespace.
+pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 
 /// Most commands that a shard has accepted and not yet answered.
 pub const PROPOSALS_INFLIGHT_MAX: usize = 8_192;

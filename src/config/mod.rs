@@ -21,7 +21,7 @@ mod check;
 pub(crate) mod container;
 mod keys;
 mod layer;
-mod size;
+pub(crate) mod size;
 
 pub(crate) use keys::unknown;
 pub(crate) use layer::{Flags, HELP, Layer};

@@ -1,7 +1,11 @@
 //! How a cluster does as a cache.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::namespace::NamespaceStats;
 
 /// The answer to `GET /v1/cache`: what one node knows. Sums over all nodes are those of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -24,6 +28,9 @@ pub struct CacheView {
     pub evicted: u64,
     /// Those that it has removed because their time was over.
     pub expired: u64,
+    /// The counts of each namespace, by name.
+    #[serde(default)]
+    pub namespaces: BTreeMap<String, NamespaceStats>,
 }
 
 /// What makes keys stand out.

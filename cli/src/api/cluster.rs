@@ -40,8 +40,8 @@ pub struct InitAnswer {
     pub founded: bool,
 }
 
-/// The policies that there are.
-pub const POLICIES: [&str; 8] = [
+/// The policies that there are, and the short names of three.
+pub const POLICIES: [&str; 11] = [
     "noeviction",
     "allkeys-lfu",
     "allkeys-lru",
@@ -50,6 +50,9 @@ pub const POLICIES: [&str; 8] = [
     "volatile-lru",
     "volatile-random",
     "volatile-ttl",
+    "lfu",
+    "lru",
+    "ttl",
 ];
 
 /// The answer to `GET /v1/eviction`, and the body of `PUT /v1/eviction`.

@@ -15,6 +15,7 @@ pub mod limits;
 pub mod list;
 pub mod many;
 pub mod membership;
+pub mod namespace;
 pub mod number;
 pub mod ops;
 pub mod problem;

@@ -57,7 +57,7 @@ impl Client {
     }
 }
 
-fn path(parts: &[&str]) -> String {
+pub(super) fn path(parts: &[&str]) -> String {
     let parts = parts.iter().map(|part| utf8_percent_encode(part, ESCAPED).to_string());
     format!("/v1/{}", parts.collect::<Vec<_>>().join("/"))
 }

@@ -27,7 +27,7 @@ const TYPED: &[(&str, &str)] = &[
         "steadfast cluster status: a majority of the shard's nodes must be up and reach each other",
     ),
     ("name-in-use", "steadfast user list shows who has which roles and tokens"),
-    ("no-such-name", "steadfast user list, or steadfast role list"),
+    ("no-such-name", "steadfast user list, steadfast role list, or steadfast namespace list"),
     ("no-such-route", "steadfast version: does the node run an older one than this program?"),
     ("no-such-shard", "steadfast shard list"),
     ("plan-outdated", "the same command again shows the new plan"),

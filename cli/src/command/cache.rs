@@ -25,7 +25,8 @@ Examples:
   steadfast cache status
   steadfast cache status -o json
 
-Counts are since the nodes started. Each node that answers tells of the shards that it leads.";
+Counts are since the nodes started; a namespace's evictions, since it was created.
+Each node that answers tells of the shards that it leads.";
 
 /// What `--help` says first.
 pub(super) const KEYS_HELP: &str = "\

@@ -23,6 +23,7 @@ pub mod cache;
 pub mod cluster;
 pub mod export;
 pub mod import;
+pub mod namespace;
 pub mod node;
 pub mod placement;
 pub mod read;
@@ -130,6 +131,9 @@ pub enum Command {
     /// Show how the cluster does as a cache
     #[command(subcommand, long_about = cache::HELP)]
     Cache(cache::Cache),
+    /// Give key prefixes their own quota, eviction policy and time to live
+    #[command(subcommand, long_about = namespace::HELP)]
+    Namespace(namespace::Namespace),
     /// Look at single shards, move their leaders, snapshot them
     #[command(subcommand, long_about = shard::HELP)]
     Shard(shard::Shard),
@@ -280,6 +284,7 @@ impl Command {
             Self::Node(command) => command.run(&client, globals.quiet).await,
             Self::Placement(command) => command.run(&client, globals.quiet).await,
             Self::Cache(command) => command.run(&client).await,
+            Self::Namespace(command) => command.run(&client).await,
             Self::Keys(command) => command.run(&client).await,
             Self::Shard(command) => command.run(&client).await,
             Self::Role(command) => command.run(&client).await,

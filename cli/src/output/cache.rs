@@ -1,10 +1,13 @@
 //! How the cluster does as a cache, printed.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::style::Style;
 use super::tables::fitted;
 use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
+use crate::api::namespace::NamespaceStats;
 
 /// Bytes of a MiB.
 const MIB: f64 = (1 << 20) as f64;
@@ -30,6 +33,8 @@ pub struct CacheReport {
     pub evicted: u64,
     /// Those that went because their time was over.
     pub expired: u64,
+    /// The counts of each namespace, by name.
+    pub namespaces: BTreeMap<String, NamespaceStats>,
     /// Nodes that did not answer, and why: what they know is missing here.
     pub silent: Vec<String>,
 }
@@ -49,6 +54,15 @@ impl CacheReport {
         let sum = |of: fn(&CacheView) -> u64| views.iter().map(of).sum::<u64>();
         let (hits, misses) = (sum(|it| it.hits), sum(|it| it.misses));
         let full = |it: &CacheView| Some(it.memory_bytes as f64 / it.memory_bytes_max? as f64);
+        let mut namespaces = BTreeMap::<String, NamespaceStats>::new();
+        for (name, stats) in views.iter().flat_map(|view| &view.namespaces) {
+            let total = namespaces.entry(name.clone()).or_default();
+            total.hits += stats.hits;
+            total.misses += stats.misses;
+            total.keys += stats.keys;
+            total.bytes += stats.bytes;
+            total.evicted += stats.evicted;
+        }
         Self {
             policy: views.first().map(|view| view.policy.clone()).unwrap_or_default(),
             hit_ratio: (0 < hits + misses).then(|| hits as f64 / (hits + misses) as f64),
@@ -59,6 +73,7 @@ impl CacheReport {
             fullest: views.iter().filter_map(full).reduce(f64::max),
             evicted: sum(|it| it.evicted),
             expired: sum(|it| it.expired),
+            namespaces,
             silent,
         }
     }
@@ -70,15 +85,26 @@ impl CacheReport {
             format!("{} of {} reads", percent(ratio), self.hits + self.misses)
         });
         let full = self.fullest.map(|part| format!("; the fullest node is at {}", percent(part)));
+        let quotas =
+            if self.namespaces.is_empty() { "" } else { " and the policies of namespaces" };
         let rows = [
             ("hits", ratio),
             ("keys", self.keys.to_string()),
             ("data", format!("{:.1} MiB{}", self.bytes as f64 / MIB, full.unwrap_or_default())),
-            ("evicted", format!("{} by {}", self.evicted, self.policy)),
+            ("evicted", format!("{} by {}{quotas}", self.evicted, self.policy)),
             ("expired", self.expired.to_string()),
         ];
         let rows = rows.map(|(name, value)| vec![name.to_owned(), value]);
-        fitted(&["", "SINCE THE NODES STARTED"], rows.to_vec(), &[], style)
+        let totals = fitted(&["", "SINCE THE NODES STARTED"], rows.to_vec(), &[], style);
+        if self.namespaces.is_empty() {
+            return totals;
+        }
+        let rows = self.namespaces.iter().map(|(name, it)| {
+            let counts = [it.keys, it.bytes, it.hits, it.misses, it.evicted];
+            [name.clone()].into_iter().chain(counts.map(|count| count.to_string())).collect()
+        });
+        let header = ["NAMESPACE", "KEYS", "BYTES", "HITS", "MISSES", "EVICTED"];
+        format!("{totals}\n\n{}", fitted(&header, rows.collect(), &header[1..], style))
     }
 }
 
@@ -132,9 +158,11 @@ mod tests {
             misses: 1,
             evicted: 5,
             expired: 0,
+            namespaces: [("pages".into(), NamespaceStats { hits, ..Default::default() })].into(),
         };
         let report = CacheReport::of(&[view(5, 10), view(1, 90)], Vec::new());
         assert_eq!((report.hit_ratio, report.fullest), (Some(0.75), Some(0.9)));
+        assert_eq!(report.namespaces["pages"].hits, 6);
         let style = Style { terminal: false, colour: false, unicode: false, width: None };
         let table = report.table(style);
         for line in ["75.0 % of 8 reads", "2.0 MiB; the fullest node is at 90.0 %", "10 by allkeys"]

@@ -9,6 +9,7 @@ use super::command::cluster::wait::Goal;
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
 use crate::api::duration::format_ms;
 use crate::api::key::{Shown, shown};
+use crate::api::namespace::NamespacesView;
 use crate::client::kv::{Deleted, Facts, Read, Stored};
 use crate::command::cluster::report::{Report, Shard, Verdict};
 use crate::exit::Exit;
@@ -16,6 +17,7 @@ use crate::exit::Exit;
 pub mod cache;
 pub mod data;
 pub mod membership;
+mod namespace;
 pub(crate) mod nodes;
 pub mod skipped;
 pub mod stopped;
@@ -74,6 +76,8 @@ pub enum Output {
     },
     /// Which keys go when a node is full.
     Eviction(Eviction),
+    /// These are the namespaces.
+    Namespaces(NamespacesView),
     /// How the cluster does as a cache.
     Cache(CacheReport),
     /// Keys that are largest, or used most.
@@ -128,6 +132,7 @@ impl Output {
             | Self::Deleted { .. }
             | Self::Founded { .. }
             | Self::Eviction(_)
+            | Self::Namespaces(_)
             | Self::Cache(_)
             | Self::Access(_)
             | Self::TopKeys(_)
@@ -177,7 +182,7 @@ Self::Access(access) => access.talk(),
             Self::Stopped(stopped) => stopped.talk(),
             Self::Membership(membership) => membership.talk(),
             Self::Read { .. }
-            | Self::Eviction(_)
+            | Self::Eviction(_) | Self::Namespaces(_)
             | Self::Stored { .. }
             | Self::Deleted { .. }
             | Self::Status(_)
@@ -229,6 +234,7 @@ Self::Access(access) => access.talk(),
             Self::Membership(membership) => membership.write_table(style, out),
             Self::Founded { answer, .. } => writeln!(out, "cluster {}", answer.cluster),
             Self::Eviction(eviction) => writeln!(out, "{}", eviction.policy),
+            Self::Namespaces(view) => writeln!(out, "{}", namespace::table(view, style)),
             Self::Cache(report) => writeln!(out, "{}", report.table(style)),
             Self::TopKeys(report) => writeln!(out, "{}", report.table(style)),
             Self::Status(report) => tables::status(report, style, out),
@@ -267,6 +273,7 @@ Self::Access(access) => access.talk(),
             Self::Membership(membership) => membership.raw(),
             Self::Founded { answer, .. } => answer.cluster.clone().into_bytes(),
             Self::Eviction(eviction) => eviction.policy.clone().into_bytes(),
+            Self::Namespaces(view) => namespace::raw(view),
             Self::Cache(report) => {
                 report.hit_ratio.map(|ratio| ratio.to_string()).unwrap_or_default().into_bytes()
             }
@@ -315,6 +322,7 @@ Self::Access(access) => access.talk(),
             Self::Membership(membership) => membership.json(),
             Self::Founded { answer, .. } => json!(answer),
             Self::Eviction(eviction) => json!(eviction),
+            Self::Namespaces(view) => json!(view),
             Self::Cache(report) => json!(report),
             Self::TopKeys(report) => json!(report),
             Self::Status(report) | Self::Topology(report) => json_report(report),

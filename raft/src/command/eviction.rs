@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   eviction   policy u8 | bytes max u64 | keys max u32 | reads u16 | hash u32 ...
+//!              if there are any: | reads of namespaces u16 | (index u8 | hash u32) ...
 //! ```
 
 use std::fmt;
@@ -10,7 +11,7 @@ use std::str::FromStr;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::codec::DecodeError;
-use super::codec::fields::put_length16;
+use super::codec::fields::{get_list, put_length16, put_list};
 
 /// Which keys go when room must be made, by the names that Redis has for it. The numbers are in logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,6 +49,17 @@ pub enum Order {
     Ttl,
 }
 
+/// Which keys a policy may evict. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// No key.
+    Nothing,
+    /// Keys with a time to live.
+    Expiring,
+    /// Any key.
+    All,
+}
+
 impl Policy {
     /// All of them.
     pub const ALL: [Self; 8] = [
@@ -60,6 +72,10 @@ impl Policy {
         Self::VolatileRandom,
         Self::VolatileTtl,
     ];
+
+    /// The short names of some.
+    pub const ALIASES: [(&str, Self); 3] =
+        [("lfu", Self::AllKeysLfu), ("lru", Self::AllKeysLru), ("ttl", Self::VolatileTtl)];
 
     /// Returns its name.
     pub fn name(self) -> &'static str {
@@ -91,6 +107,15 @@ impl Policy {
         matches!(self, Self::AllKeysLfu | Self::AllKeysLru | Self::AllKeysRandom)
     }
 
+    /// Returns which keys it may evict.
+    pub fn scope(self) -> Scope {
+        match self.order() {
+            None => Scope::Nothing,
+            Some(_) if self.takes_all() => Scope::All,
+            Some(_) => Scope::Expiring,
+        }
+    }
+
     /// Whether it goes by how keys are used.
     pub fn counts_uses(self) -> bool {
         matches!(self.order(), Some(Order::Lfu | Order::Lru))
@@ -118,15 +143,18 @@ impl FromStr for Policy {
     type Err = NoPolicy;
 
     fn from_str(name: &str) -> Result<Self, NoPolicy> {
-        let found = Self::ALL.into_iter().find(|policy| policy.name().eq_ignore_ascii_case(name));
-        found.ok_or(NoPolicy)
+        let mut names = Self::ALL.into_iter().map(|it| (it.name(), it)).chain(Self::ALIASES);
+        names
+            .find(|(it, _)| it.eq_ignore_ascii_case(name))
+            .map(|(_, policy)| policy)
+            .ok_or(NoPolicy)
     }
 }
 
 /// Room that an entry makes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eviction {
-    /// Which keys go.
+    /// Which keys go on a full node. Namespaces over their quota evict by their own policies in any case.
     pub policy: Policy,
     /// How many bytes the shard may count once the entry was applied.
     pub bytes_max: u64,
@@ -134,15 +162,23 @@ pub struct Eviction {
     pub keys_max: u32,
     /// The hashes of keys that clients have read since, as [`crate::data::keyspace::uses::hash`] makes them.
     pub reads: Vec<u32>,
+    /// The same for namespaces that count uses, each with the index of its namespace.
+    pub namespace_reads: Vec<(u8, u32)>,
 }
 
 /// Bytes of an [`Eviction`] without reads.
 pub const EVICTION_BYTES: usize = 1 + 8 + 4 + 2;
+/// Bytes of a read of a namespace.
+pub const NAMESPACE_READ_BYTES: usize = 1 + 4;
 
 impl Eviction {
     /// Returns how many bytes [`Eviction::put`] writes.
     pub(super) fn bytes(&self) -> usize {
-        EVICTION_BYTES + size_of::<u32>() * self.reads.len()
+        let of_namespaces = match self.namespace_reads.len() {
+            0 => 0,
+            reads => size_of::<u16>() + NAMESPACE_READ_BYTES * reads,
+        };
+        EVICTION_BYTES + size_of::<u32>() * self.reads.len() + of_namespaces
     }
 
     /// Appends its bytes.
@@ -152,14 +188,31 @@ impl Eviction {
         out.put_u32(self.keys_max);
         put_length16(out, self.reads.len());
         self.reads.iter().for_each(|hash| out.put_u32(*hash));
+        if !self.namespace_reads.is_empty() {
+            put_list(out, &self.namespace_reads, |out, (index, hash)| {
+                out.put_u8(*index);
+                out.put_u32(*hash);
+            });
+        }
     }
 
-    /// Takes off what [`Eviction::put`] appended.
+    /// Takes off what [`Eviction::put`] appended, if it had no reads of namespaces.
     pub(super) fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
         let policy = Policy::from_tag(input.try_get_u8()?)?;
         let (bytes_max, keys_max) = (input.try_get_u64()?, input.try_get_u32()?);
         let count = input.try_get_u16()?;
         let reads = (0..count).map(|_| input.try_get_u32()).collect::<Result<_, _>>()?;
-        Ok(Self { policy, bytes_max, keys_max, reads })
+        Ok(Self { policy, bytes_max, keys_max, reads, namespace_reads: Vec::new() })
+    }
+
+    /// Does the same if it had some.
+    pub(super) fn get_with_namespaces(input: &mut impl Buf) -> Result<Self, DecodeError> {
+        let mut eviction = Self::get(input)?;
+        eviction.namespace_reads =
+            get_list(input, |input| Ok((input.try_get_u8()?, input.try_get_u32()?)))?;
+        if eviction.namespace_reads.is_empty() {
+            return Err(DecodeError::OutOfBounds { what: "number of reads" });
+        }
+        Ok(eviction)
     }
 }

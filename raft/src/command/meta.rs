@@ -7,6 +7,7 @@ use super::access::Users;
 use super::eviction::Policy;
 use super::library::Libraries;
 use super::membership::Decision;
+use super::namespace::Namespaces;
 use crate::types::{ClusterId, Epoch, GroupId, NodeId, Release, ReplicaId, ShardId, Slot};
 
 /// A change of the cluster's map. Each may come more than once: what it asks for then holds
@@ -61,6 +62,8 @@ pub enum MetaCommand {
     Users(Arc<Users>),
     /// Replaces the libraries of functions, in the same way.
     Libraries(Arc<Libraries>),
+    /// Replaces the namespaces. Void unless they are newer. Data shards are told this, too.
+    Namespaces(Arc<Namespaces>),
     /// Carries out a decision. Void on any other map than the one it was made on.
     Decide {
         /// The version of that map.

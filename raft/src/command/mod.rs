@@ -15,12 +15,14 @@ pub mod increment;
 pub mod library;
 pub mod membership;
 pub mod meta;
+pub mod namespace;
 pub mod transaction;
 
 use self::call::{Batch, Output};
 use self::eviction::Eviction;
 use self::increment::{Counted, Increment, Uncounted};
 use self::meta::MetaCommand;
+use self::namespace::Violation;
 use self::transaction::{Aborted, Transacted, Transaction};
 
 /// What one log entry holds.
@@ -153,6 +155,8 @@ pub enum CommandResult {
     Aborted(Aborted),
     /// What each operation answered; `None`: a watched key had changed, so nothing was done.
     Outputs(Option<Vec<Output>>),
+    /// It would have exceeded a limit of a namespace, so nothing changed.
+    OverLimit(Box<Violation>),
 }
 
 impl Command {

@@ -35,6 +35,8 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::stored::Stored;
+use super::usage::Usage;
+use crate::command::eviction::Scope;
 use crate::types::LogTime;
 
 /// Most members of a node. Wider nodes take less memory and more time to copy.
@@ -112,8 +114,8 @@ pub(super) struct Slot {
 pub(super) struct Child {
     pub(super) from: Arc<[u8]>,
     pub(super) node: Arc<Node>,
-    /// How many are stored below it.
-    pub(super) count: usize,
+    /// The totals of what is stored below it.
+    pub(super) usage: Usage,
 }
 
 impl<O: Order> Tree<O> {
@@ -136,7 +138,7 @@ impl<O: Order> Tree<O> {
         }
     }
 
-    /// Returns what is at `place`, to be changed in all but its place.
+    /// Returns what is at `place`, to be changed in all but its place. If its size changes, call [`Tree::resized`].
     pub(super) fn get_mut(&mut self, place: &[u8]) -> Option<&mut Stored> {
         let mut node = &mut self.root;
         loop {
@@ -148,6 +150,34 @@ impl<O: Order> Tree<O> {
                 Node::Leaf(slots) => {
                     let at = find::<O>(slots, place, xxh3_64(place))?;
                     return Some(&mut slots[at].stored);
+                }
+            }
+        }
+    }
+
+    /// Corrects the totals above `place`, after what is there was changed.
+    pub(super) fn resized(&mut self, place: &[u8], before: Usage, after: Usage) {
+        let mut node = &mut self.root;
+        while let Node::Branch(children) = Arc::make_mut(node) {
+            let at = child_at(children, place);
+            children[at].usage = children[at].usage + after - before;
+            node = &mut children[at].node;
+        }
+    }
+
+    /// Returns the totals of all that is below `place`.
+    pub(super) fn usage_below(&self, place: &[u8]) -> Usage {
+        let (mut usage, mut node) = (Usage::default(), &self.root);
+        loop {
+            match &**node {
+                Node::Branch(children) => {
+                    let at = child_at(children, place);
+                    usage = usage + children[..at].iter().map(|child| child.usage).sum();
+                    node = &children[at].node;
+                }
+                Node::Leaf(slots) => {
+                    let below = slots.iter().take_while(|it| O::compare(&it.stored, place).is_lt());
+                    return usage + below.map(|it| Usage::of(&it.stored)).sum();
                 }
             }
         }
@@ -219,20 +249,32 @@ impl<O: Order> Tree<O> {
 
     /// Returns all but the first `skipped`, ascending. Unlike [`Tree::any`] it depends on what is stored alone,
     /// and not on how that came about.
-    pub(super) fn iter_behind(&self, mut skipped: usize) -> Iter<'_> {
+    pub(super) fn iter_behind(&self, skipped: usize) -> Iter<'_> {
+        self.iter_from_nth(Scope::All, skipped)
+    }
+
+    /// Returns all from the one in `scope` on that has `skipped` others in `scope` before it.
+    pub(super) fn iter_from_nth(&self, scope: Scope, mut skipped: usize) -> Iter<'_> {
         let (mut path, mut node) = (Vec::new(), &self.root);
         loop {
             match &**node {
                 Node::Branch(children) => {
                     let mut at = 0;
-                    while at + 1 < children.len() && children[at].count <= skipped {
-                        skipped -= children[at].count;
+                    while at + 1 < children.len()
+                        && children[at].usage.within(scope).keys <= skipped
+                    {
+                        skipped -= children[at].usage.within(scope).keys;
                         at += 1;
                     }
                     path.push(children[at + 1..].iter());
                     node = &children[at].node;
                 }
                 Node::Leaf(slots) => {
+                    if scope != Scope::All {
+                        let mut in_scope =
+                            (0..slots.len()).filter(|at| slots[*at].stored.is_in(scope));
+                        skipped = in_scope.nth(skipped).unwrap_or(slots.len());
+                    }
                     return Iter { path, leaf: slots[skipped.min(slots.len())..].iter() };
                 }
             }
@@ -274,11 +316,11 @@ impl Node {
         }
     }
 
-    /// Returns how many are stored in this subtree.
-    fn count(&self) -> usize {
+    /// Returns the totals of this subtree.
+    pub(super) fn usage(&self) -> Usage {
         match self {
-            Self::Leaf(slots) => slots.len(),
-            Self::Branch(children) => children.iter().map(|child| child.count).sum(),
+            Self::Leaf(slots) => slots.iter().map(|slot| Usage::of(&slot.stored)).sum(),
+            Self::Branch(children) => children.iter().map(|child| child.usage).sum(),
         }
     }
 
@@ -298,10 +340,12 @@ impl Node {
             Self::Branch(children) => {
                 let at = child_at(children, place);
                 let child = &mut children[at];
+                let added = Usage::of(&slot.stored);
                 let below = Arc::make_mut(&mut child.node).insert::<O>(place, slot);
-                child.count += usize::from(below.0.is_none());
+                child.usage =
+                    child.usage + added - below.0.as_ref().map(Usage::of).unwrap_or_default();
                 let (replaced, Some(new)) = below else { return below };
-                child.count -= new.count;
+                child.usage = child.usage - new.usage;
                 let upper = insert_at(children, at + 1, new);
                 let from = |upper: &Vec<Child>| Arc::clone(&upper[0].from);
                 (replaced, upper.map(|upper| Child::new(from(&upper), Self::Branch(upper))))
@@ -321,7 +365,7 @@ impl Node {
             Self::Branch(children) => {
                 let at = child_at(children, place);
                 let removed = Arc::make_mut(&mut children[at].node).remove::<O>(place);
-                children[at].count -= 1;
+                children[at].usage = children[at].usage - Usage::of(&removed);
                 tidy(children, at);
                 removed
             }
@@ -350,8 +394,8 @@ impl Child {
     }
 
     fn of(from: Arc<[u8]>, node: Arc<Node>) -> Self {
-        let count = node.count();
-        Self { from, node, count }
+        let usage = node.usage();
+        Self { from, node, usage }
     }
 }
 
@@ -411,8 +455,8 @@ fn tidy(children: &mut Vec<Child>, at: usize) {
         let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(fits) else {
             return;
         };
-        let Child { from, node, count } = children.remove(left + 1);
-        children[left].count += count;
+        let Child { from, node, usage } = children.remove(left + 1);
+        children[left].usage = children[left].usage + usage;
         Arc::make_mut(&mut children[left].node).append(Arc::unwrap_or_clone(node), from);
     } else {
         return;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::command::Command;
 use crate::command::call::Output;
 use crate::command::increment::Uncounted;
+use crate::command::namespace::Violation;
 use crate::command::transaction::{Aborted, Transacted};
 use crate::limits;
 use crate::net::Address;
@@ -350,6 +351,9 @@ pub enum Refusal {
         /// How large a key may grow.
         bytes_max: u64,
     },
+    /// The write would exceed a limit of a namespace.
+    #[error("{0}")]
+    OverLimit(Box<Violation>),
     /// The node is about to stop.
     #[error("{node} is stopping")]
     Stopping {

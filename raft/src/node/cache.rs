@@ -97,7 +97,7 @@ impl Node {
         top.into_iter().rev().collect()
     }
 
-    fn data_shards_here(&self) -> Vec<Shard> {
+    pub(super) fn data_shards_here(&self) -> Vec<Shard> {
         let mut shards = self.inner.shards();
         shards.retain(|shard| shard.group().shard != ShardId::META);
         shards

@@ -60,11 +60,12 @@ impl Node {
 }
 
 impl Inner {
-    /// Follows the cluster's policy, and has room made where this node is nearly full, for ever.
+    /// Follows the cluster's policy and namespaces, and has room made where this node is nearly full, for ever.
     pub(super) async fn keep_room(self: Arc<Self>) {
         let mut tables = self.table.subscribe();
         loop {
             let table = self.table();
+            self.catch_up_namespaces().await;
             let shards = self.shards();
             for shard in shards.iter().filter(|shard| shard.group().shard != ShardId::META) {
                 self.ask_for_room(shard, shards.len() as u64);
@@ -138,6 +139,6 @@ impl Inner {
         // One command may take the place of many keys, but not of most.
         self.capacity.key_bytes_max().is_some_and(|max| growth <= max)
             && bytes <= over_max
-            && (policy.takes_all() || growth <= shard.content().state.expiring_bytes())
+            && growth <= shard.content().state.evictable_bytes(policy)
     }
 }

@@ -66,6 +66,7 @@ impl Node {
         self.inner.register_shards(&mut registry);
         self.inner.register_shard_counts(&mut registry);
         self.inner.register_histograms(&mut registry);
+        self.register_namespaces(&mut registry);
         let mut text = String::new();
         encode(&mut text, &registry).expect("a string takes what is written to it");
         text.trim_end().trim_end_matches("# EOF").to_owned()

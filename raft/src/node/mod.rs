@@ -52,6 +52,7 @@ mod log_owners;
 mod map;
 mod members;
 mod metrics;
+mod namespaces;
 mod notices;
 pub mod peer_memory;
 pub mod placement;

@@ -59,7 +59,7 @@ impl Inner {
         match operation {
             Operation::Read { query, consistency } => {
                 let read = look_up(shard, query, *consistency, deadline).await;
-                self.looked_up(shard, read)
+                self.looked_up(shard, query, read)
             }
             Operation::Write(command) | Operation::Change { command, .. } => {
                 self.write(shard, command.clone(), deadline).await
@@ -92,16 +92,18 @@ impl Inner {
         deadline: Instant,
     ) -> Result<Answer, AttemptError> {
         let read = shard.read_by_index(query, deadline).await;
-        self.looked_up(shard, read.map(|lookup| (lookup, Guarantee::Linearizable)))
+        self.looked_up(shard, query, read.map(|lookup| (lookup, Guarantee::Linearizable)))
     }
 
     fn looked_up(
         &self,
         shard: &Shard,
+        query: &Query,
         read: Result<(Lookup, Guarantee), ReadFailure>,
     ) -> Result<Answer, AttemptError> {
         let (lookup, guarantee) = read.map_err(|failure| self.unread(shard, failure))?;
         shard.count_found(&lookup);
+        shard.count_by_namespace(query, &lookup);
         let facts = Facts {
             applied: lookup.applied,
             log_time: lookup.log_time,
@@ -198,6 +200,7 @@ impl Inner {
                 return Ok(Answer::Map { version, changed });
             }
             CommandResult::WrongShard { .. } => return Err(AttemptError::Retry(None)),
+            CommandResult::OverLimit(violation) => return Err(Refusal::OverLimit(violation).into()),
         };
         let map_epoch = shard.content().state.epoch();
         let facts = Facts {

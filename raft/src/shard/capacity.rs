@@ -63,14 +63,10 @@ impl Capacity {
         Some((self.policy(), bytes_max)).filter(|(policy, _)| *policy != Policy::NoEviction)
     }
 
-    /// Whether the node has no room for so many bytes more, and can make none: `expiring_bytes` are those of the shard's
-    /// keys with a time to live.
-    pub(super) fn lacks(&self, growth: u64, expiring_bytes: u64) -> bool {
+    /// Whether the node has no room for so many bytes more, and can make none: the shard can evict `evictable_bytes`.
+    pub(super) fn lacks(&self, growth: u64, evictable_bytes: u64) -> bool {
         let is_past = self.0.bytes_max.is_some_and(|max| max < self.bytes().saturating_add(growth));
-        let policy = self.policy();
-        let makes_room =
-            policy.takes_all() || policy != Policy::NoEviction && growth <= expiring_bytes;
-        0 < growth && is_past && !makes_room
+        is_past && evictable_bytes < growth
     }
 
     /// Returns how many bytes a replica may have that has so many: fewer if the node is over its bound.
@@ -111,15 +107,14 @@ mod tests {
     fn a_full_node_lacks_what_its_policy_cannot_free() {
         let capacity = Capacity::new(Some(1_000));
         capacity.replace(0, 900);
-        for (policy, growth, expiring_bytes, lacks) in [
-            (Policy::NoEviction, 100, 0, false),
-            (Policy::NoEviction, 101, 500, true),
-            (Policy::AllKeysLfu, 101, 0, false),
-            (Policy::VolatileLru, 101, 100, true),
-            (Policy::VolatileTtl, 101, 101, false),
-        ] {
-            capacity.set_policy(policy);
-            assert_eq!(capacity.lacks(growth, expiring_bytes), lacks, "{policy:?} {growth}");
+        for (growth, evictable_bytes, lacks) in
+            [(100, 0, false), (101, 0, true), (101, 100, true), (101, 101, false)]
+        {
+            assert_eq!(
+                capacity.lacks(growth, evictable_bytes),
+                lacks,
+                "{growth} {evictable_bytes}"
+            );
         }
     }
 }

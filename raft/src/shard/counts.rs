@@ -1,11 +1,14 @@
 //! What a shard counts on its way: a few steps an entry or a round, none a command.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use super::Shard;
+use crate::command::namespace::Namespaces;
 use crate::limits;
 
 /// What a shard has done since the node started.
@@ -70,6 +73,7 @@ pub struct Counting {
     hits: AtomicU64,
     misses: AtomicU64,
     leader_changes: AtomicU64,
+    namespace_reads: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
 impl Counting {
@@ -105,6 +109,23 @@ impl Counting {
     pub fn found(&self, answers: u64, misses: u64) {
         self.hits.fetch_add(answers - misses, Ordering::Relaxed);
         self.misses.fetch_add(misses, Ordering::Relaxed);
+    }
+
+    /// Counts a hit or a miss for the namespace at `index`.
+    pub fn found_in_namespace(&self, namespaces: &Namespaces, index: usize, is_hit: bool) {
+        let (name, mut counts) = (&namespaces.list()[index].name, self.namespace_reads());
+        if let Some((hits, misses)) = counts.get_mut(name) {
+            *(if is_hit { hits } else { misses }) += 1;
+        } else {
+            // Deleted namespaces must not pile up.
+            counts.retain(|name, _| namespaces.list().iter().any(|it| it.name == *name));
+            counts.insert(name.clone(), (is_hit.into(), (!is_hit).into()));
+        }
+    }
+
+    /// Returns hits and misses by the name of the namespace.
+    pub fn namespace_reads(&self) -> MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
+        self.namespace_reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a round that the peers' word did not decide.

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::Shard;
 use super::machine::Replica;
-use crate::command::eviction::{Eviction, Policy};
+use crate::command::eviction::{Eviction, NAMESPACE_READ_BYTES, Policy};
 use crate::data::keyspace::uses;
 use crate::limits;
 use crate::types::NodeId;
@@ -45,6 +45,8 @@ struct Told {
     asked: BTreeMap<NodeId, (u64, Instant)>,
     /// The hashes of what was read.
     reads: Vec<u32>,
+    /// The same for namespaces, each with its index.
+    namespace_reads: Vec<(u8, u32)>,
     /// When an entry last told of reads.
     reads_told: Option<Instant>,
 }
@@ -64,6 +66,7 @@ impl Evicting {
     pub(super) fn next(&self, reads_bytes: usize) -> Option<Eviction> {
         let bytes = self.replica.bytes();
         let in_force = self.replica.capacity.in_force();
+        let has_quotas = self.replica.read().state.namespaces().any_evicts();
         let mut told = self.told();
         let now = Instant::now();
         told.asked.retain(|_, (_, at)| now - *at < ASKED_STANDS * limits::ROOM_LOOK_INTERVAL);
@@ -71,18 +74,33 @@ impl Evicting {
         let asked = told.asked.values().map(|(bytes_max, _)| *bytes_max).min();
         let allowed =
             in_force.map(|(_, bytes_max)| self.replica.capacity.allowed(bytes_max, bytes));
-        let bytes_max = allowed.into_iter().chain(asked).min()?;
-        let policy = self.replica.capacity.policy();
-        if policy == Policy::NoEviction {
+        let (policy, bytes_max) = match allowed.into_iter().chain(asked).min() {
+            Some(bytes_max) => (self.replica.capacity.policy(), bytes_max),
+            None => (Policy::NoEviction, u64::MAX),
+        };
+        if policy == Policy::NoEviction && !has_quotas {
+            told.namespace_reads.clear();
             return None;
         }
-        let mut reads = Vec::new();
+        let (mut reads, mut namespace_reads) = (Vec::new(), Vec::new());
         if told.reads_told.is_none_or(|at| limits::READS_INTERVAL_MIN <= now - at) {
             reads = mem::take(&mut told.reads);
             reads.truncate(reads_bytes / size_of::<u32>());
+            let left_bytes = reads_bytes.saturating_sub(size_of_val(&reads[..]) + size_of::<u16>());
+            namespace_reads = mem::take(&mut told.namespace_reads);
+            namespace_reads.truncate(left_bytes / NAMESPACE_READ_BYTES);
             told.reads_told = Some(now);
         }
-        Some(Eviction { policy, bytes_max, keys_max: limits::EVICTED_PER_ENTRY_MAX, reads })
+        let keys_max = limits::EVICTED_PER_ENTRY_MAX;
+        Some(Eviction { policy, bytes_max, keys_max, reads, namespace_reads })
+    }
+
+    /// Notes that a client has found a key of the namespace at `index`.
+    pub(super) fn found_in_namespace(&self, index: usize, key: &[u8]) {
+        let reads = &mut self.told().namespace_reads;
+        if reads.len() < limits::READS_PER_ENTRY_MAX {
+            reads.push((u8::try_from(index).expect("namespaces are few"), uses::hash(key)));
+        }
     }
 
     /// Notes which keys clients have found, while that matters.
@@ -103,10 +121,12 @@ impl Evicting {
 
     /// Whether an entry should be made though nobody writes.
     fn is_due(&self) -> bool {
+        let is_over_quota = self.replica.read().state.namespaces().over_quota().next().is_some();
         let bytes = self.replica.bytes();
         let told = self.told();
-        let has_reads = self.counts_reads() && !told.reads.is_empty();
-        has_reads || told.asked.values().any(|(bytes_max, _)| *bytes_max < bytes)
+        let has_reads =
+            self.counts_reads() && !told.reads.is_empty() || !told.namespace_reads.is_empty();
+        is_over_quota || has_reads || told.asked.values().any(|(bytes_max, _)| *bytes_max < bytes)
     }
 
     fn told(&self) -> MutexGuard<'_, Told> {

@@ -44,6 +44,7 @@ pub mod log_time;
 pub mod lookup;
 pub mod machine;
 pub mod membership;
+pub mod namespaces;
 pub mod network;
 pub mod pacer;
 pub mod propose;

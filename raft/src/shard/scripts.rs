@@ -42,7 +42,7 @@ impl ProposeLoop {
         timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok()?;
         let mut state = self.replica.read().state.clone();
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
-        let expiring_bytes = state.expiring_bytes();
+        let evictable_bytes = state.evictable_bytes(capacity.policy());
         let run = move || {
             let end = script::processor_time() + limits::SCRIPTS_TIME_MAX;
             let mut run = |script: &Script<'_>, stage: Stage| {
@@ -50,7 +50,7 @@ impl ProposeLoop {
                     return (Err(BUSY.into()), stage);
                 }
                 let (result, stage) = script::run(script, stage);
-                let is_full = capacity.lacks(stage.bytes().saturating_sub(bytes), expiring_bytes);
+                let is_full = capacity.lacks(stage.bytes().saturating_sub(bytes), evictable_bytes);
                 let key_bytes_max = capacity.key_bytes_max();
                 let result = match () {
                     () if is_full => Err(FULL.into()),

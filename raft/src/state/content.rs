@@ -3,9 +3,10 @@
 //! ```text
 //!   header    version u8 = 3 to 6 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
 //!             since version 5: | next page u32 | uses counted u64 | pages u32
+//!             for each namespace: | evicted u64 | next page u32 | uses counted u64 | pages u32
 //!   each key, ascending
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
-//!   each page of the uses, since version 5
+//!   each page of the uses, since version 5; then those of each namespace
 //!   value     of a string its bytes; of a collection items u64 | item ...
 //!
 //!   slots, option, key: as in entries; type: see [`Form`]; item: see [`Collection::put_item`]
@@ -14,7 +15,7 @@
 //!
 //! Version 4 is written where something needs it: a map that says which release every node runs, or a
 //! collection, which no log has before; version 5 where keys are evicted, or a policy says so; version 6 where
-//! there have been users or functions. Earlier versions are still read:
+//! there have been users, functions or namespaces. Earlier versions are still read:
 //! version 1 had no map, and that of version 2 had nodes that never came or went.
 //!
 //! Nothing else is in the stream, for nothing else is independent: the index of deadlines and the
@@ -25,8 +26,8 @@
 //! The stream is cut into chunks without regard to what it says: a long value spans several. Of a collection
 //! no more than a chunk is in memory beside itself.
 
-use std::slice;
 use std::sync::Arc;
+use std::vec;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
@@ -41,6 +42,7 @@ use crate::command::codec::fields::{
 use crate::command::eviction::Policy;
 use crate::data::collection::{Collection, Form, Kind};
 use crate::data::keyspace::Keyspace;
+use crate::data::keyspace::namespaces::Activity;
 use crate::data::keyspace::uses::{PAGE_BYTES, Page, Uses};
 use crate::data::stored::Stored;
 use crate::data::{sequence, tree};
@@ -64,7 +66,12 @@ impl State {
         let mut buffer = BytesMut::with_capacity(2 * CHUNK_BYTES);
         let is_first = self.meta.release() == Release::FIRST && !self.keyspace.has_collections();
         let uses = self.keyspace.uses();
-        let version = if self.meta.users().version != 0 || self.meta.libraries().version != 0 {
+        let settings = [
+            self.meta.users().version,
+            self.meta.libraries().version,
+            self.meta.namespaces().version,
+        ];
+        let version = if settings != [0; 3] {
             CONTENT_VERSION
         } else if self.meta.eviction() != Policy::NoEviction || !uses.pages().is_empty() {
             CONTENT_VERSION_EVICTING
@@ -81,17 +88,20 @@ impl State {
         self.meta.put(&mut buffer, version);
         buffer.put_u64(self.keys());
         if CONTENT_VERSION_EVICTING <= version {
-            let (next, counted) = uses.aging();
-            buffer.put_u32(next);
-            buffer.put_u64(counted);
-            buffer.put_u32(u32::try_from(uses.pages().len()).expect("memory holds fewer"));
+            put_uses(&mut buffer, uses);
+        }
+        let mut pages = Vec::from_iter(uses.pages());
+        for Activity { evicted, uses } in self.namespaces().activity() {
+            buffer.put_u64(*evicted);
+            put_uses(&mut buffer, uses);
+            pages.extend(uses.pages());
         }
         Chunks {
             buffer,
             version,
             keys: self.keyspace.iter(),
             items: None,
-            pages: uses.pages().iter(),
+            pages: pages.into_iter(),
         }
     }
 
@@ -111,7 +121,7 @@ struct Chunks<'a> {
     keys: tree::Iter<'a>,
     /// What is left of a collection.
     items: Option<(&'a Collection, sequence::Iter<'a>)>,
-    pages: slice::Iter<'a, Arc<Page>>,
+    pages: vec::IntoIter<&'a Arc<Page>>,
 }
 
 impl Iterator for Chunks<'_> {
@@ -167,6 +177,8 @@ pub struct Loader {
     keys_left: Option<u64>,
     /// What has come of how often keys are used, and how many of its pages are still to come.
     uses: (Uses, u32),
+    /// The same for each namespace.
+    activity: Vec<(Activity, u32)>,
 }
 
 /// A collection that has come in part.
@@ -224,9 +236,10 @@ impl Loader {
     /// Returns the state, if the stream was complete.
     pub fn finish(self) -> Result<State, LoadError> {
         match (self.open, self.keys_left, self.uses) {
-            (None, Some(0), (uses, 0)) => {
+            (None, Some(0), (uses, 0)) if self.activity.iter().all(|(_, left)| *left == 0) => {
                 let mut state = self.state;
                 state.keyspace.set_uses(uses);
+                state.keyspace.set_activity(self.activity.into_iter().map(|(it, _)| it).collect());
                 Ok(state)
             }
             _ => Err(DecodeError::Truncated.into()),
@@ -248,16 +261,23 @@ impl Loader {
                 if CONTENT_VERSION_EVICTING <= version {
                     self.uses = get_uses(&mut input)?;
                 }
+                let namespaces = state.meta.namespaces().list().iter();
+                self.activity =
+                    namespaces.map(|_| get_activity(&mut input)).collect::<Result<_, _>>()?;
                 (self.version, self.state) = (version, state);
                 self.keys_left = Some(keys);
             }
-            (None, Some(0)) if 0 < self.uses.1 => {
+            (None, Some(0)) => {
+                let of_namespaces = self.activity.iter_mut().map(|(it, left)| (&mut it.uses, left));
+                let mut all =
+                    [(&mut self.uses.0, &mut self.uses.1)].into_iter().chain(of_namespaces);
+                let trailing = DecodeError::Trailing { bytes: input.len() };
+                let (uses, left) = all.find(|(_, left)| 0 < **left).ok_or(trailing)?;
                 let mut page = [0; PAGE_BYTES];
                 input.try_copy_to_slice(&mut page).map_err(DecodeError::from)?;
-                self.uses.0.add_page(page);
-                self.uses.1 -= 1;
+                uses.add_page(page);
+                *left -= 1;
             }
-            (None, Some(0)) => return Err(DecodeError::Trailing { bytes: input.len() }.into()),
             (None, Some(left)) => {
                 let head = get_head(&mut input)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
@@ -322,8 +342,24 @@ fn get_header(input: &mut &[u8]) -> Result<(u8, State, u64), DecodeError> {
     };
     if version != CONTENT_VERSION_MAPLESS {
         state.meta = Meta::get(input, version)?.into();
+        state.keyspace.set_namespaces(Arc::clone(state.meta.namespaces()));
     }
     Ok((version, state, input.try_get_u64()?))
+}
+
+/// Appends what comes before the pages of the uses.
+fn put_uses(out: &mut BytesMut, uses: &Uses) {
+    let (next, counted) = uses.aging();
+    out.put_u32(next);
+    out.put_u64(counted);
+    out.put_u32(u32::try_from(uses.pages().len()).expect("memory holds fewer"));
+}
+
+/// Takes the header of a namespace off the front of `input`, and returns how many pages it has.
+fn get_activity(input: &mut &[u8]) -> Result<(Activity, u32), DecodeError> {
+    let evicted = input.try_get_u64()?;
+    let (uses, pages) = get_uses(input)?;
+    Ok((Activity { evicted, uses }, pages))
 }
 
 /// Takes off the front of `input` what comes before the pages of the uses, and returns how many come.

@@ -5,9 +5,11 @@ use axum::http::{StatusCode, Uri};
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::cache::{CacheView, TopKey, TopKeys};
 use steadfast_cli::api::key::{Shown, shown};
+use steadfast_cli::api::namespace::NamespaceStats;
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::limits;
 use steadfast_raft::node::cache::Rank;
+use steadfast_raft::shard::namespaces::NamespaceCounts;
 
 use super::json;
 use crate::http::App;
@@ -23,6 +25,10 @@ const KEYS_DEFAULT: usize = 20;
 pub(in crate::http) fn show(app: &App) -> Handled {
     let node = &app.node;
     let counts = node.cache_counts();
+    let namespaces = node.namespace_counts().into_iter().map(|(name, counts)| {
+        let NamespaceCounts { hits, misses, keys, bytes, evicted } = counts;
+        (name, NamespaceStats { hits, misses, keys, bytes, evicted })
+    });
     let view = CacheView {
         policy: node.eviction().name().to_owned(),
         memory_bytes: node.status().shards.iter().map(|shard| shard.bytes).sum(),
@@ -33,6 +39,7 @@ pub(in crate::http) fn show(app: &App) -> Handled {
         misses: counts.misses,
         evicted: counts.evicted,
         expired: counts.expired,
+        namespaces: namespaces.collect(),
     };
     Ok(json(StatusCode::OK, &view))
 }

@@ -54,6 +54,7 @@ mod tests {
 
     #[test]
     fn the_command_line_knows_the_same_policies() {
-        assert_eq!(POLICIES, Policy::ALL.map(Policy::name));
+        let (names, aliases) = (Policy::ALL.map(Policy::name), Policy::ALIASES.map(|it| it.0));
+        assert_eq!(POLICIES[..], [&names[..], &aliases].concat());
     }
 }

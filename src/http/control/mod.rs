@@ -35,6 +35,7 @@ pub(super) mod cache;
 pub(super) mod eviction;
 mod init;
 pub(super) mod membership;
+pub(super) mod namespaces;
 mod setting;
 mod shards;
 pub(super) mod users;

@@ -128,7 +128,7 @@ pub(in crate::http) fn delete<'a>(
 }
 
 /// Returns the names in `/v1/users/NAME/tokens/NAME`, as far as the path goes.
-fn names(request: &Request) -> [String; 2] {
+pub(super) fn names(request: &Request) -> [String; 2] {
     [3, 5].map(|place| {
         let part = request.uri().path().split('/').nth(place).unwrap_or_default();
         percent_decode_str(part).decode_utf8_lossy().into_owned()

@@ -160,12 +160,13 @@ fn tag(route: &Route) -> &'static str {
         "/v1/import",
         "/v1/watch",
     ];
-    const CLUSTER: [&str; 8] = [
+    const CLUSTER: [&str; 9] = [
         "/v1/users",
         "/v1/roles",
         "/v1/cluster",
         "/v1/cache",
         "/v1/eviction",
+        "/v1/namespaces",
         "/v1/shards",
         "/v1/placement",
         "/v1/operations",

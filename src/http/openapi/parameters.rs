@@ -90,7 +90,7 @@ fn of_members() -> Value {
             "name": "id", "in": "path", "required": true, "description": "A node's number.",
             "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
         },
-        "name": name("name", "The name of a user or role."),
+        "name": name("name", "The name of a user, role or namespace."),
         "token_name": name("token", "The name of a token."),
         "operation": {
             "name": "id", "in": "path", "required": true, "description": "An operation's number.",

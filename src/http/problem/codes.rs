@@ -108,6 +108,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         "the revision is malformed, or the read is not stale",
         "`consistency=stale&min_revision=42`",
     ),
+    code(
+        "bad-namespace",
+        &[400],
+        "a name or setting is malformed, prefixes overlap, or there are too many",
+        "`detail` says which; see [namespaces](namespaces.md)",
+    ),
     code("bad-parameter", &[400], "a parameter has a value it cannot have", "`detail` names it"),
     code(
         "bad-percent-encoding",
@@ -309,6 +315,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         "take the role away first; give an overlap to replace the token",
     ),
     code(
+        "namespace-full",
+        &[507],
+        "a namespace is at this shard's share of its [quota](namespaces.md), and cannot evict enough",
+        "delete keys, or change its quota or policy",
+    ),
+    code(
         "no-answer",
         &[503],
         "a client's own word, of an item: the node that it went to did not answer",
@@ -329,8 +341,8 @@ pub(in crate::http) const CODES: &[Code] = &[
     code(
         "no-such-name",
         &[404],
-        "there is no such user, role or token",
-        "`steadfast user list`, `steadfast role list`",
+        "there is no such user, role, token or namespace",
+        "`steadfast user list`, `steadfast role list`, `steadfast namespace list`",
     ),
     code("no-such-node", &[404], "there is no such node", "`steadfast cluster status` lists them"),
     code(
@@ -481,6 +493,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         &[409],
         "a shard could lose its majority, or a replica would have no place",
         "`hint` has the command that works instead, `plan` names every shard",
+    ),
+    code(
+        "value-too-large",
+        &[413],
+        "the value is larger than its namespace allows",
+        "`steadfast namespace list` shows the limit",
     ),
     code(
         "wrong-type",

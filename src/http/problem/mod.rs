@@ -23,6 +23,7 @@ use serde::Serialize;
 use steadfast_cli::api::problem::{
     CONTENT_TYPE as PROBLEM_JSON, Leader, Outcome, Problem, Retry, code,
 };
+use steadfast_raft::command::namespace::Limit;
 use steadfast_raft::node::api::{
     self, Elsewhere, InitError, Refusal, RequestError, Status, UnknownOutcome,
 };
@@ -306,6 +307,7 @@ fn of_refusal(refusal: &Refusal) -> Kind {
             "retry, ask for more time with timeout, or read from a node that reaches the leader",
         ),
         Refusal::Forbidden { .. } => FORBIDDEN,
+        Refusal::OverLimit(violation) => of_limit(violation.limit),
         Refusal::OldRelease => kind(
             503,
             "old-release",
@@ -339,6 +341,24 @@ fn of_refusal(refusal: &Refusal) -> Kind {
             "The shard has halted on a node",
             "retry at another node; if it lasts, that node's standard error says what to do",
         ),
+    }
+}
+
+/// What a client is told of a write over a limit of a namespace.
+fn of_limit(limit: Limit) -> Kind {
+    match limit {
+        Limit::Quota => Kind {
+            status: 507,
+            code: "namespace-full",
+            title: "The namespace is at its quota",
+            hint: "delete keys, or change --quota or --policy with `steadfast namespace set`",
+        },
+        Limit::ValueSize => Kind {
+            status: 413,
+            code: "value-too-large",
+            title: "The value is too large for its namespace",
+            hint: "store less, or raise --max-value with `steadfast namespace set`",
+        },
     }
 }
 
@@ -376,6 +396,7 @@ fn leader_of(error: &RequestError, status: &Status) -> Option<Leader> {
             | Refusal::DiskFull { .. }
             | Refusal::MemoryFull { .. }
             | Refusal::KeyFull { .. }
+            | Refusal::OverLimit(_)
             | Refusal::Stopping { .. } => None,
         },
         RequestError::Elsewhere(elsewhere) => Some(elsewhere.node).filter(|_| elsewhere.leads),
@@ -398,6 +419,7 @@ fn leader(node: NodeId, status: &Status) -> Leader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use steadfast_raft::command::namespace::Violation;
     use steadfast_raft::net::Address;
     use steadfast_raft::node::api::{Bound, NodeStatus};
     use steadfast_raft::state::meta::NodePhase;
@@ -448,6 +470,8 @@ mod tests {
             (Refusal::DiskFull { node: NODE }, 507, "disk-full"),
             (Refusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
             (Refusal::KeyFull { node: NODE, bytes_max: 1 }, 507, "key-full"),
+            (over(Limit::Quota), 507, "namespace-full"),
+            (over(Limit::ValueSize), 413, "value-too-large"),
             (Refusal::OldRelease, 503, "old-release"),
             (Refusal::Stopping { node: NODE }, 503, "stopping"),
             (Refusal::Halted { shard: SHARD, node: NODE, why }, 503, "halted"),
@@ -466,11 +490,16 @@ mod tests {
                 | Refusal::DiskFull { .. }
                 | Refusal::MemoryFull { .. }
                 | Refusal::KeyFull { .. }
+                | Refusal::OverLimit(_)
                 | Refusal::Stopping { .. }
                 | Refusal::Halted { .. } => {}
             }
         }
         all
+    }
+
+    fn over(limit: Limit) -> Refusal {
+        Refusal::OverLimit(Violation { limit, bytes_max: 1, namespace: "n".into() }.into())
     }
 
     fn unknown_outcomes() -> Vec<(UnknownOutcome, u16)> {

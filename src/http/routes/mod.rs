@@ -21,6 +21,7 @@ use super::connection::Asker;
 use super::problem::{refused, response};
 use super::query::{self, Query};
 
+mod namespaces;
 mod table;
 
 use table::GET;

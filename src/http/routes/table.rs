@@ -21,7 +21,7 @@ use steadfast_cli::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest
 use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
 use steadfast_raft::data::access::Need;
 
-use super::{Answer, Body, Handled, Handler, Route};
+use super::{Answer, Body, Handled, Handler, Route, namespaces};
 use crate::http::control::{cache, eviction, membership, users};
 use crate::http::events::{channels, watch};
 use crate::http::{App, bulk, control, kv, list, many};
@@ -517,6 +517,9 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         )],
         problems: &[400, 403, 408, 413, 415, 503, 504],
     },
+    namespaces::LIST,
+    namespaces::SET,
+    namespaces::DELETE,
     view(
         "/v1/version",
         "node",

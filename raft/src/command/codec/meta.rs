@@ -12,6 +12,7 @@
 //!              9 evict      policy u8
 //!             10 users      see [`crate::command::access`]
 //!             11 libraries  see [`crate::command::library`]
+//!             12 namespaces see [`crate::command::namespace`]
 //!
 //!   addresses  peer text | http text
 //!   records    shards u16 | record ...
@@ -33,6 +34,7 @@ use crate::command::access::Users;
 use crate::command::eviction::Policy;
 use crate::command::library::Libraries;
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use crate::command::namespace::Namespaces;
 use crate::limits;
 use crate::types::{ClusterId, Epoch, GroupId, NodeId, Release, ReplicaId, ShardId};
 
@@ -47,6 +49,7 @@ const RELEASE: u8 = 8;
 const EVICT: u8 = 9;
 const USERS: u8 = 10;
 const LIBRARIES: u8 = 11;
+const NAMESPACES: u8 = 12;
 
 const CREATING: u8 = 0;
 const ACTIVE: u8 = 1;
@@ -66,6 +69,7 @@ pub(super) fn bytes(command: &MetaCommand) -> usize {
         MetaCommand::Evict(_) => 1,
         MetaCommand::Users(users) => users.bytes(),
         MetaCommand::Libraries(libraries) => libraries.bytes(),
+        MetaCommand::Namespaces(namespaces) => namespaces.bytes(),
         MetaCommand::Decide { at: _, decision } => 8 + decision_bytes(decision),
     }
 }
@@ -130,6 +134,10 @@ pub(super) fn put(out: &mut BytesMut, command: &MetaCommand) {
             out.put_u8(LIBRARIES);
             libraries.put(out);
         }
+        MetaCommand::Namespaces(namespaces) => {
+            out.put_u8(NAMESPACES);
+            namespaces.put(out);
+        }
         MetaCommand::Evict(policy) => {
             out.put_u8(EVICT);
             out.put_u8(*policy as u8);
@@ -169,6 +177,7 @@ pub(super) fn get(input: &mut Bytes) -> Result<MetaCommand, DecodeError> {
         RELEASE => Ok(MetaCommand::Release(get_release(input)?)),
         USERS => Ok(MetaCommand::Users(Users::get(input)?.into())),
         LIBRARIES => Ok(MetaCommand::Libraries(Libraries::get(input)?.into())),
+        NAMESPACES => Ok(MetaCommand::Namespaces(Namespaces::get(input)?.into())),
         EVICT => Ok(MetaCommand::Evict(Policy::from_tag(input.try_get_u8()?)?)),
         tag => Err(DecodeError::UnknownTag { what: "meta command", tag }),
     }

@@ -6,6 +6,7 @@
 //! ```text
 //!   entry      version u8 = 1 | stamp u64 | expired_max u32 | commands u16 | command ...
 //!              version u8 = 2 | stamp u64 | expired_max u32 | eviction | commands u16 | command ...
+//!              version u8 = 3: the same, and the eviction has reads of namespaces
 //!              eviction: see [`super::eviction`]
 //!
 //!   command    1 put      condition | option ttl u64 | key | value
@@ -29,6 +30,7 @@
 //!              9 transacted        see [`transaction`]
 //!             10 aborted           see [`transaction`]
 //!             11 outputs           see [`super::call`]
+//!             12 over limit        violation, see [`super::namespace`]
 //!
 //!   key        length u16 | bytes
 //!   value      length u32 | bytes
@@ -52,6 +54,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 
 use super::call::{Batch, get_outputs, put_outputs};
 use super::eviction::Eviction;
+use super::namespace::Violation;
 use super::{Command, CommandResult, Condition, Entry, Reply};
 use crate::limits;
 use crate::types::{Epoch, Key, KeyError, LogTime, Revision, Value, ValueTooLong};
@@ -74,6 +77,8 @@ pub(crate) mod tests;
 const ENTRY_VERSION: u8 = 1;
 /// That of those that do.
 const ENTRY_VERSION_EVICTING: u8 = 2;
+/// That of those that also report reads of namespaces.
+const ENTRY_VERSION_NAMESPACES: u8 = 3;
 
 /// Bytes of an entry besides its commands.
 pub const ENTRY_HEADER_BYTES: usize = 1 + 8 + 4 + 2;
@@ -102,6 +107,7 @@ const UNCOUNTED: u8 = 8;
 const TRANSACTED: u8 = 9;
 const ABORTED: u8 = 10;
 const OUTPUTS: u8 = 11;
+const OVER_LIMIT: u8 = 12;
 
 const _: () = assert!(limits::ENTRY_COMMANDS_MAX <= u16::MAX as usize);
 const _: () = assert!(limits::KEY_BYTES_MAX <= u16::MAX as usize);
@@ -174,8 +180,11 @@ pub fn encode(entry: &Entry) -> Bytes {
     assert!(entry.commands.len() <= limits::ENTRY_COMMANDS_MAX, "too many commands in an entry");
 
     let mut out = BytesMut::with_capacity(bytes);
-    let is_evicting = entry.eviction.is_some();
-    out.put_u8(if is_evicting { ENTRY_VERSION_EVICTING } else { ENTRY_VERSION });
+    out.put_u8(match &entry.eviction {
+        None => ENTRY_VERSION,
+        Some(eviction) if eviction.namespace_reads.is_empty() => ENTRY_VERSION_EVICTING,
+        Some(_) => ENTRY_VERSION_NAMESPACES,
+    });
     out.put_u64(entry.stamp.0);
     out.put_u32(entry.expired_max);
     if let Some(eviction) = &entry.eviction {
@@ -196,13 +205,19 @@ pub fn decode(bytes: &Bytes) -> Result<Entry, DecodeError> {
     }
     let mut input = bytes.clone();
     let version = input.try_get_u8()?;
-    if !(ENTRY_VERSION..=ENTRY_VERSION_EVICTING).contains(&version) {
-        return Err(DecodeError::UnknownVersion { found: version, known: ENTRY_VERSION_EVICTING });
+    if !(ENTRY_VERSION..=ENTRY_VERSION_NAMESPACES).contains(&version) {
+        return Err(DecodeError::UnknownVersion {
+            found: version,
+            known: ENTRY_VERSION_NAMESPACES,
+        });
     }
     let stamp = LogTime(input.try_get_u64()?);
     let expired_max = input.try_get_u32()?;
-    let is_evicting = version == ENTRY_VERSION_EVICTING;
-    let eviction = if is_evicting { Some(Eviction::get(&mut input)?) } else { None };
+    let eviction = match version {
+        ENTRY_VERSION => None,
+        ENTRY_VERSION_EVICTING => Some(Eviction::get(&mut input)?),
+        _ => Some(Eviction::get_with_namespaces(&mut input)?),
+    };
     let count = usize::from(input.try_get_u16()?);
     if limits::ENTRY_COMMANDS_MAX < count {
         return Err(DecodeError::OutOfBounds { what: "number of commands" });
@@ -348,6 +363,10 @@ pub fn put_reply(out: &mut BytesMut, reply: &Reply) {
             out.put_u8(ABORTED);
             transaction::put_aborted(out, aborted);
         }
+        CommandResult::OverLimit(violation) => {
+            out.put_u8(OVER_LIMIT);
+            violation.put(out);
+        }
         CommandResult::Outputs(outputs) => {
             out.put_u8(OUTPUTS);
             put_outputs(out, outputs.as_deref());
@@ -378,6 +397,7 @@ pub fn get_reply(input: &mut Bytes) -> Result<Reply, DecodeError> {
         TRANSACTED => CommandResult::Transacted(Box::new(transaction::get_transacted(input)?)),
         ABORTED => CommandResult::Aborted(transaction::get_aborted(input)?),
         OUTPUTS => CommandResult::Outputs(get_outputs(input)?),
+        OVER_LIMIT => CommandResult::OverLimit(Violation::get(input)?.into()),
         tag => return Err(DecodeError::UnknownTag { what: "result", tag }),
     };
     let applied = Revision(input.try_get_u64()?);

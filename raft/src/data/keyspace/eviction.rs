@@ -13,11 +13,14 @@
 //! depend on how the tree came about: a replica that began with a snapshot has another one.
 //!
 //! What an entry wrote is not removed by that same entry.
+//!
+//! Namespaces over their quota evict first, each among its own keys. Where namespaces narrow the choice, places are drawn
+//! among the keys that may go, however few they are, and `ttl` takes the next to expire of those drawn.
 
 use super::event::Effect;
 use super::uses::hash;
 use super::{Changes, Keyspace, counted_bytes};
-use crate::command::eviction::{Eviction, Order, Policy};
+use crate::command::eviction::{Eviction, Order, Policy, Scope};
 use crate::data::given::Chance;
 use crate::data::stored::Stored;
 use crate::types::Revision;
@@ -26,6 +29,8 @@ use crate::types::Revision;
 const PLACES: usize = 8;
 /// Keys that are looked at from each place on.
 const KEYS_EACH: usize = 8;
+/// Most keys that are passed from each place on, in search of those with a deadline.
+const LOOKS_EACH: usize = 64;
 /// Most of these keys that go.
 const GOING_MAX: usize = 8;
 /// The part of all keys that is spared as written of late: one in so many.
@@ -33,26 +38,61 @@ const SPARED_PART: u64 = 10;
 /// Draws in a row without a key that may go after which there is taken to be none.
 const DRAWS_IN_VAIN_MAX: u32 = 8;
 
+/// Where to make room, and how much.
+struct Goal {
+    /// The index of a namespace. `None`: the whole shard.
+    namespace: Option<usize>,
+    policy: Policy,
+    bytes_max: u64,
+    keys_max: u32,
+}
+
 impl Keyspace {
     /// Counts what was used, and makes room as an entry says that has been applied. `before`: the count of mutations
     /// before that.
     pub fn make_room(&mut self, eviction: &Eviction, before: Revision, changes: &mut Changes) {
-        let Some(order) = eviction.policy.order() else { return };
-        if eviction.policy.counts_uses() {
+        let Eviction { policy, bytes_max, keys_max, .. } = *eviction;
+        if let Some(order) = policy.order().filter(|_| policy.counts_uses()) {
             let written = changes.keys.iter().map(|key| hash(key.as_bytes()));
             self.uses.add(order, eviction.reads.iter().copied().chain(written), self.stored.len());
         }
-        if self.is_over(eviction) {
-            self.pass(self.now, eviction.keys_max, changes);
+        self.namespaces.count_uses(&eviction.namespace_reads, &changes.keys);
+        let over_quota: Vec<_> = self.namespaces.over_quota().collect();
+        for index in &over_quota {
+            let namespace = &self.namespaces.settings().list()[*index];
+            let goal = Goal {
+                namespace: Some(*index),
+                policy: namespace.quota_policy(),
+                bytes_max: namespace.quota_bytes.expect("it is over its quota"),
+                keys_max: keys_max / u32::try_from(over_quota.len()).expect("namespaces are few"),
+            };
+            self.shrink(&goal, before, changes);
         }
-        if !self.is_over(eviction) {
-            return;
+        self.shrink(&Goal { namespace: None, policy, bytes_max, keys_max }, before, changes);
+    }
+
+    /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
+    pub fn evictable_bytes(&self, policy: Policy) -> u64 {
+        if self.namespaces.protect_from(policy) {
+            return self.namespaces.candidates(policy, None).iter().map(|it| it.usage.bytes).sum();
         }
+        match policy.scope() {
+            Scope::Nothing => 0,
+            Scope::Expiring => self.expiring_bytes,
+            // If this shard has too little, the others are sure to make room.
+            Scope::All => u64::MAX,
+        }
+    }
+
+    fn shrink(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) {
+        let Some(order) = goal.policy.order().filter(|_| self.is_over(goal)) else { return };
+        self.pass(self.now, goal.keys_max, changes);
         // One mutation, whatever goes: so whoever has seen a key go never sees it again at an older replica.
         let revision = Revision(self.applied.0 + 1);
-        let evicted = match order {
-            Order::Ttl => self.evict_next_to_expire(eviction, before, changes),
-            Order::Lfu | Order::Lru | Order::Random => self.evict_drawn(eviction, before, changes),
+        let evicted = if order == Order::Ttl && !self.is_narrowed(goal) {
+            self.evict_next_to_expire(goal, before, changes)
+        } else {
+            self.evict_drawn(goal, before, changes)
         };
         if 0 < evicted {
             self.applied = revision;
@@ -60,8 +100,13 @@ impl Keyspace {
         }
     }
 
-    fn is_over(&self, eviction: &Eviction) -> bool {
-        eviction.bytes_max < self.bytes
+    fn is_over(&self, goal: &Goal) -> bool {
+        goal.bytes_max < goal.namespace.map_or(self.bytes, |it| self.namespaces.usage(it).bytes)
+    }
+
+    /// Whether namespaces narrow the choice of the policy.
+    fn is_narrowed(&self, goal: &Goal) -> bool {
+        goal.namespace.is_some() || self.namespaces.protect_from(goal.policy)
     }
 
     fn evict(&mut self, stored: &Stored, changes: &mut Changes) {
@@ -69,17 +114,18 @@ impl Keyspace {
         changes.record_removal(stored, Effect::Evicted, Revision(self.applied.0 + 1));
         let removed = self.remove(stored.key());
         changes.free(removed);
+        self.namespaces.count_eviction(stored.key());
     }
 
     fn evict_next_to_expire(
         &mut self,
-        eviction: &Eviction,
+        goal: &Goal,
         before: Revision,
         changes: &mut Changes,
     ) -> u64 {
         let (mut going, mut bytes) = (Vec::new(), 0);
-        for due in self.deadlines.iter().take(eviction.keys_max as usize) {
-            if self.bytes - bytes <= eviction.bytes_max {
+        for due in self.deadlines.iter().take(goal.keys_max as usize) {
+            if self.bytes - bytes <= goal.bytes_max {
                 break;
             }
             let stored = self.whole(due);
@@ -92,17 +138,17 @@ impl Keyspace {
         going.len() as u64
     }
 
-    fn evict_drawn(&mut self, eviction: &Eviction, before: Revision, changes: &mut Changes) -> u64 {
+    fn evict_drawn(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) -> u64 {
         let mut chance = Chance::new(self.applied.0 ^ self.now.0.rotate_left(32));
         let (mut evicted, mut in_vain) = (0, 0);
-        while self.is_over(eviction)
-            && evicted < u64::from(eviction.keys_max)
+        while self.is_over(goal)
+            && evicted < u64::from(goal.keys_max)
             && in_vain < DRAWS_IN_VAIN_MAX
         {
-            let drawn = self.draw(eviction.policy, before, &mut chance);
+            let drawn = self.draw(goal, before, &mut chance);
             in_vain = if drawn.is_empty() { in_vain + 1 } else { 0 };
             for stored in drawn {
-                if !self.is_over(eviction) || evicted == u64::from(eviction.keys_max) {
+                if !self.is_over(goal) || evicted == u64::from(goal.keys_max) {
                     break;
                 }
                 self.evict(&stored, changes);
@@ -113,45 +159,88 @@ impl Keyspace {
     }
 
     /// Returns some keys that were there `before`, those first that should go.
-    fn draw(&self, policy: Policy, before: Revision, chance: &mut Chance) -> Vec<Stored> {
+    fn draw(&self, goal: &Goal, before: Revision, chance: &mut Chance) -> Vec<Stored> {
+        let (seed, is_narrowed) = (chance.draw(), self.is_narrowed(goal));
+        let sample = if is_narrowed {
+            self.sample_candidates(goal, chance)
+        } else {
+            self.sample(goal.policy, chance)
+        };
+        let older = sample.into_iter().filter(|stored| stored.revision() <= before);
+        let mut drawn: Vec<_> =
+            older.map(|stored| (self.rank(goal, stored, seed), stored)).collect();
+        drawn.sort_by(|(rank, a), (other, b)| rank.cmp(other).then_with(|| a.key().cmp(b.key())));
+        // Places may overlap.
+        drawn.dedup_by(|(_, a), (_, b)| a.key() == b.key());
+        // Of a small sample no greater part goes than of a full one.
+        let going = if is_narrowed {
+            (drawn.len() * GOING_MAX).div_ceil(PLACES * KEYS_EACH)
+        } else {
+            GOING_MAX
+        };
+        drawn.into_iter().take(going).map(|(_, stored)| stored.clone()).collect()
+    }
+
+    /// Returns a sample of all keys that `policy` may evict.
+    fn sample(&self, policy: Policy, chance: &mut Chance) -> Vec<&Stored> {
         let keys = if policy.takes_all() { self.stored.len() } else { self.deadlines.len() };
         if keys == 0 {
             return Vec::new();
         }
-        let seed = chance.draw();
-        let mut drawn = Vec::with_capacity(PLACES * KEYS_EACH);
+        let mut sample = Vec::with_capacity(PLACES * KEYS_EACH);
         for _ in 0..PLACES {
             let place = chance.below(keys);
-            let from_here = if policy.takes_all() {
-                self.stored.iter_behind(place)
+            if policy.takes_all() {
+                sample.extend(self.stored.iter_behind(place).take(KEYS_EACH));
             } else {
-                self.deadlines.iter_behind(place)
-            };
-            for stored in from_here.take(KEYS_EACH) {
-                let stored = if policy.takes_all() { stored } else { self.whole(stored) };
-                if stored.revision() <= before {
-                    drawn.push((self.rank(policy, stored, seed), stored));
-                }
+                sample.extend(
+                    self.deadlines.iter_behind(place).take(KEYS_EACH).map(|due| self.whole(due)),
+                );
             }
         }
-        drawn.sort_by(|(rank, a), (other, b)| rank.cmp(other).then_with(|| a.key().cmp(b.key())));
-        // Places may overlap.
-        drawn.dedup_by(|(_, a), (_, b)| a.key() == b.key());
-        drawn.into_iter().take(GOING_MAX).map(|(_, stored)| stored.clone()).collect()
+        sample
+    }
+
+    /// Returns a sample of the keys that namespaces leave to choose from.
+    fn sample_candidates(&self, goal: &Goal, chance: &mut Chance) -> Vec<&Stored> {
+        let segments = self.namespaces.candidates(goal.policy, goal.namespace);
+        let keys: usize = segments.iter().map(|it| it.usage.keys).sum();
+        if keys == 0 {
+            return Vec::new();
+        }
+        let mut sample = Vec::with_capacity(PLACES * KEYS_EACH);
+        for _ in 0..PLACES {
+            let mut place = chance.below(keys);
+            for segment in &segments {
+                if place < segment.usage.keys {
+                    let next = self.stored.iter_from_nth(segment.scope, segment.start + place);
+                    let in_scope = next.take(LOOKS_EACH).filter(|it| it.is_in(segment.scope));
+                    sample.extend(in_scope.take(KEYS_EACH.min(segment.usage.keys - place)));
+                    break;
+                }
+                place -= segment.usage.keys;
+            }
+        }
+        sample
     }
 
     /// Returns what is lower for keys that should go before others.
-    fn rank(&self, policy: Policy, stored: &Stored, seed: u64) -> (bool, u64, u64) {
+    fn rank(&self, goal: &Goal, stored: &Stored, seed: u64) -> (bool, u64, u64) {
         let (hash, revision) = (hash(stored.key()), stored.revision().0);
-        match policy.order() {
+        let (uses, keys) = match goal.namespace {
+            Some(index) => {
+                (&self.namespaces.activity()[index].uses, self.namespaces.usage(index).keys)
+            }
+            None => (&self.uses, self.stored.len()),
+        };
+        match goal.policy.order() {
             Some(Order::Lfu) => {
-                let spared = self.applied.0.saturating_sub(self.stored.len() as u64 / SPARED_PART);
-                (spared < revision, self.uses.of(hash).into(), u64::MAX - revision)
+                let spared = self.applied.0.saturating_sub(keys as u64 / SPARED_PART);
+                (spared < revision, uses.of(hash).into(), u64::MAX - revision)
             }
-            Some(Order::Lru) => (false, self.uses.of(hash).into(), revision),
-            Some(Order::Random | Order::Ttl) | None => {
-                (false, Chance::new(seed ^ u64::from(hash)).draw(), 0)
-            }
+            Some(Order::Lru) => (false, uses.of(hash).into(), revision),
+            Some(Order::Ttl) => (false, stored.deadline().map_or(u64::MAX, |it| it.0), 0),
+            Some(Order::Random) | None => (false, Chance::new(seed ^ u64::from(hash)).draw(), 0),
         }
     }
 

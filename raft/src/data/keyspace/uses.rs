@@ -83,6 +83,17 @@ impl Uses {
 
     /// Counts a use of each of these keys, where so many are stored.
     pub fn add(&mut self, order: Order, hashes: impl Iterator<Item = u32>, keys: usize) {
+        self.add_aging_for(order, hashes, keys, KEYS_MIN);
+    }
+
+    /// Does the same, and ages the counts as if at least `keys_min` keys were stored.
+    pub fn add_aging_for(
+        &mut self,
+        order: Order,
+        hashes: impl Iterator<Item = u32>,
+        keys: usize,
+        keys_min: u64,
+    ) {
         while self.pages.len() * 2 * PAGE_BYTES < keys * COUNTERS_PER_KEY || self.pages.is_empty() {
             self.widen();
         }
@@ -96,7 +107,7 @@ impl Uses {
             }
             self.counted += 1;
         }
-        let (keys, pages) = (KEYS_MIN.max(keys as u64), self.pages.len() as u64);
+        let (keys, pages) = (keys_min.max(keys as u64), self.pages.len() as u64);
         let all = if order == Order::Lru { keys / LOWERED_TIMES } else { keys * HALVED_AFTER };
         let each = (all / pages).max(1);
         let due = (self.counted / each).min(pages);

@@ -43,12 +43,12 @@ fn check<O: Order>(
             assert!(!is_root || 2 <= members, "a root with one child");
             let mut depths = Vec::new();
             let mut total = 0;
-            for (at, Child { from, node, count: known }) in children.iter().enumerate() {
+            for (at, Child { from, node, usage }) in children.iter().enumerate() {
                 let low = if at == 0 { low } else { Bound::Included(&**from) };
                 let next = children.get(at + 1);
                 let high = next.map_or(high, |next| Bound::Excluded(&*next.from));
                 let (count, depth) = check::<O>(node, low, high, false);
-                assert_eq!(*known, count, "a count that is not kept");
+                assert_eq!((usage.keys, *usage), (count, node.usage()), "totals are not kept");
                 total += count;
                 depths.push(depth);
             }

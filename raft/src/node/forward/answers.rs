@@ -33,6 +33,7 @@ use crate::command::codec::increment::{get_uncounted, put_uncounted};
 use crate::command::codec::transaction::{
     get_aborted, get_transacted, put_aborted, put_transacted,
 };
+use crate::command::namespace::Violation;
 use crate::data::collection::{Collection, Content, Form, Kind};
 use crate::limits;
 use crate::node::api::{Bound, Refusal, UnknownOutcome, WriteResult};
@@ -143,6 +144,10 @@ pub(super) fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
             put_tagged_node(out, 13, *node);
             out.put_u64(*bytes_max);
         }
+        Refusal::OverLimit(violation) => {
+            out.put_u8(14);
+            violation.put(out);
+        }
         Refusal::Stopping { node } => put_tagged_node(out, 8, *node),
         Refusal::Halted { shard, node, why } => {
             put_tagged_node(out, 9, *node);
@@ -207,6 +212,7 @@ pub(super) fn get_refusal(input: &mut Bytes) -> Result<Refusal, DecodeError> {
         13 => {
             Refusal::KeyFull { node: NodeId(input.try_get_u32()?), bytes_max: input.try_get_u64()? }
         }
+        14 => Refusal::OverLimit(Violation::get(input)?.into()),
         tag => return Err(DecodeError::UnknownTag { what: "refusal", tag }),
     })
 }

@@ -21,7 +21,12 @@ const BYTES_MAX: u64 = 400_000;
 const VALUE_BYTES: usize = 4_000;
 const SHARDS: u32 = 2;
 
-async fn put(host: &Host, name: &str, value: Bytes, ttl: Option<u64>) -> Result<(), RequestError> {
+pub(super) async fn put(
+    host: &Host,
+    name: &str,
+    value: Bytes,
+    ttl: Option<u64>,
+) -> Result<(), RequestError> {
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let value = Value::try_from(value).expect("the value is short");
     let put = Command::Put { key, value, ttl: ttl.map(TtlMs), condition: Condition::Always };
@@ -32,11 +37,11 @@ fn bytes(host: &Host) -> u64 {
     host.node.status().shards.iter().map(|it| it.bytes).sum()
 }
 
-fn odd(part: u64) -> Oddity {
+pub(super) fn odd(part: u64) -> Oddity {
     Oddity { memory_bytes_max: Some(BYTES_MAX / part), ..Oddity::default() }
 }
 
-async fn found(hosts: &[Host], policy: Policy) {
+pub(super) async fn found(hosts: &[Host], policy: Policy) {
     let asked = InitRequest { shards: SHARDS, ..request(&[0, 1, 2]) };
     hosts[0].node.init(asked, Instant::now() + PATIENCE).await.expect("all are free");
     let set = hosts[1].node.set_eviction(policy, Instant::now() + PATIENCE).await;
@@ -45,7 +50,7 @@ async fn found(hosts: &[Host], policy: Policy) {
 }
 
 /// Checks that the replicas of each shard are equal, once they have all that was written.
-async fn check_equal(hosts: &[Host]) {
+pub(super) async fn check_equal(hosts: &[Host]) {
     sleep(Duration::from_secs(5)).await;
     for shard in 1..=SHARDS {
         let mut hashes = Vec::new();

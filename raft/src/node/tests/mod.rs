@@ -47,6 +47,7 @@ mod feed;
 mod forwarding;
 mod founding;
 mod membership;
+mod namespaces;
 mod reads;
 mod replicas;
 mod stale;

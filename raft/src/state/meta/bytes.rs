@@ -13,9 +13,9 @@
 //!   in version 5:
 //!   policy of eviction u8
 //!   in version 6:
-//!   users | libraries
+//!   users | libraries | namespaces
 //!
-//!   addresses, records, change, request, users, libraries: as in entries
+//!   addresses, records, change, request, users, libraries, namespaces: as in entries
 //! ```
 
 use std::collections::BTreeMap;
@@ -33,6 +33,7 @@ use crate::command::codec::meta::{
 use crate::command::codec::{DecodeError, fields};
 use crate::command::eviction::Policy;
 use crate::command::library::Libraries;
+use crate::command::namespace::Namespaces;
 use crate::types::{ClusterId, Epoch, LogTime, NodeId, OperationId, ShardId};
 
 const JOINING: u8 = 0;
@@ -77,6 +78,7 @@ impl Meta {
         if 6 <= content {
             self.users.put(out);
             self.libraries.put(out);
+            self.namespaces.put(out);
         }
     }
 
@@ -105,6 +107,7 @@ impl Meta {
         if 6 <= content {
             meta.users = Users::get(input)?.into();
             meta.libraries = Libraries::get(input)?.into();
+            meta.namespaces = Namespaces::get(input)?.into();
         }
         Ok(meta)
     }

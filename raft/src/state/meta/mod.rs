@@ -10,7 +10,7 @@
 //!   Place{shard, nodes} --> the shard has a change on its way -- Changed --> new replicas, or the old
 //! ```
 //!
-//! It is a part of the state of shard 0, the *meta* shard; in every other shard it is empty. All
+//! It is a part of the state of shard 0, the *meta* shard; in every other shard it has only namespaces. All
 //! nodes follow it: it says which replicas a node must have and who should lead. It does not say
 //! who owns a slot: that each shard says itself, and the map may lag behind. Nor does it say who
 //! votes: it says who should, and each shard's leader sees to it and reports.
@@ -32,6 +32,7 @@ use crate::command::eviction::Policy;
 use crate::command::library::Libraries;
 use crate::command::membership::{MembershipChange, Request};
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use crate::command::namespace::Namespaces;
 use crate::types::{
     ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, Release, ReplicaId, ShardId,
 };
@@ -57,6 +58,7 @@ pub struct Meta {
     eviction: Policy,
     users: Arc<Users>,
     libraries: Arc<Libraries>,
+    namespaces: Arc<Namespaces>,
 }
 
 /// A node in the map.
@@ -142,6 +144,11 @@ impl Meta {
         &self.libraries
     }
 
+    /// Returns the namespaces.
+    pub fn namespaces(&self) -> &Arc<Namespaces> {
+        &self.namespaces
+    }
+
     /// Returns the highest id that a node was given.
     pub fn last_node(&self) -> NodeId {
         self.last_node
@@ -217,6 +224,7 @@ impl Meta {
             MetaCommand::Evict(policy) => self.eviction != *policy,
             MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
+            MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
             MetaCommand::Decide { at, decision } => *at == self.version && self.allows(decision),
         }
     }
@@ -253,6 +261,7 @@ impl Meta {
             MetaCommand::Evict(policy) => self.eviction = *policy,
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
+            MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
             MetaCommand::Decide { decision, .. } => self.carry_out(decision, now),
         }
     }

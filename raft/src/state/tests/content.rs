@@ -232,7 +232,8 @@ fn content_v5_has_uses() {
     let mut state = small();
     let reads = vec![hash(b"ab")];
     let policy = Policy::AllKeysLfu;
-    let eviction = Some(Eviction { policy, bytes_max: u64::MAX, keys_max: 0, reads });
+    let eviction =
+        Some(Eviction { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
     state.apply(&Entry { eviction, ..entry(1, vec![]) });
     let (release, policy, keys) = ("0000 0001", "00", "0000000000000002");
     let uses = "00000000 0000000000000001 00000001";

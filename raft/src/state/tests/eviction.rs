@@ -28,11 +28,12 @@ fn put(number: u64, ttl: Option<u64>) -> Command {
 
 fn entry(stamp: u64, policy: Policy, reads: &[u64], commands: Vec<Command>) -> Entry {
     let reads = reads.iter().map(|number| hash(name(*number).as_bytes())).collect();
-    let eviction = Eviction { policy, bytes_max: BYTES_MAX, keys_max: 1_000, reads };
+    let eviction =
+        Eviction { policy, bytes_max: BYTES_MAX, keys_max: 1_000, reads, namespace_reads: vec![] };
     Entry { stamp: LogTime(stamp), expired_max: 10, eviction: Some(eviction), commands }
 }
 
-fn state() -> State {
+pub(super) fn state() -> State {
     let mut state = State::default();
     let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
     let commands = vec![all];
@@ -45,7 +46,7 @@ fn has(state: &State, number: u64) -> bool {
 }
 
 /// Returns the same as a replica has it that begins with a snapshot.
-fn from_snapshot(state: &State) -> State {
+pub(super) fn from_snapshot(state: &State) -> State {
     let mut loader = Loader::default();
     state.chunks().for_each(|chunk| loader.feed(&chunk).expect("it is whole"));
     loader.finish().expect("it is whole")

@@ -4,6 +4,7 @@ mod batches;
 mod content;
 mod events;
 mod eviction;
+mod namespaces;
 mod operations;
 mod properties;
 mod scripts;

@@ -86,7 +86,8 @@ fn any_evicting_log() -> impl Strategy<Value = Vec<Entry>> {
     let eviction = (policy, 0..600_u64, 0..4_u32, vec(any::<u32>(), 0..4));
     (any_log(), vec(eviction, 60)).prop_map(|(mut log, evictions)| {
         for (entry, (policy, bytes_max, keys_max, reads)) in log.iter_mut().zip(evictions) {
-            entry.eviction = Some(Eviction { policy, bytes_max, keys_max, reads });
+            entry.eviction =
+                Some(Eviction { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
         }
         log
     })
@@ -295,6 +296,7 @@ impl Plain {
             | MetaCommand::Evict(_)
             | MetaCommand::Users(_)
             | MetaCommand::Libraries(_)
+            | MetaCommand::Namespaces(_)
             | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),
             MetaCommand::Announce { node, addresses } => {
                 for (_, told) in self.nodes.iter_mut().filter(|(it, _)| it == node) {
@@ -343,6 +345,7 @@ fn is_in_plain_words(command: &Command) -> bool {
                 | MetaCommand::Evict(_)
                 | MetaCommand::Users(_)
                 | MetaCommand::Libraries(_)
+                | MetaCommand::Namespaces(_)
                 | MetaCommand::Decide { .. }
         )
     )

@@ -499,6 +499,7 @@ fn show_reply(reply: &Reply) -> String {
         CommandResult::ConditionFailed { current: None } => "refused, no such key".into(),
         CommandResult::WrongShard { epoch } => format!("wrong shard, epoch={epoch}"),
         CommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
+        CommandResult::OverLimit(violation) => format!("refused: {violation}"),
         CommandResult::Meta { version, changed: true } => format!("changed, version={version}"),
         CommandResult::Meta { version, changed: false } => format!("void, version={version}"),
         CommandResult::Counted(Counted { value, created, deadline }) => {

@@ -246,12 +246,15 @@ fn any_policy() -> impl Strategy<Value = Policy> {
 }
 
 pub(super) fn any_entry() -> impl Strategy<Value = Entry> {
-    let eviction = (any_policy(), any::<u64>(), any::<u32>(), vec(any::<u32>(), 0..4));
-    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads)| Eviction {
-        policy,
-        bytes_max,
-        keys_max,
-        reads,
+    let eviction = (
+        any_policy(),
+        any::<u64>(),
+        any::<u32>(),
+        vec(any::<u32>(), 0..4),
+        vec(any::<(u8, u32)>(), 0..3),
+    );
+    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| {
+        Eviction { policy, bytes_max, keys_max, reads, namespace_reads }
     });
     let eviction = proptest::option::of(eviction);
     (any::<u64>(), any::<u32>(), eviction, vec(any_command(), 0..6)).prop_map(

@@ -244,8 +244,13 @@ fn entry_v1() {
 
 #[test]
 fn entry_v2() {
-    let eviction =
-        Eviction { policy: Policy::VolatileLfu, bytes_max: 9, keys_max: 7, reads: vec![1, 0xff] };
+    let eviction = Eviction {
+        policy: Policy::VolatileLfu,
+        bytes_max: 9,
+        keys_max: 7,
+        reads: vec![1, 0xff],
+        namespace_reads: vec![],
+    };
     let commands = vec![delete(Condition::Always)];
     let eviction = Some(eviction);
     let entry = Entry { stamp: LogTime(1), expired_max: 2, eviction, commands };
@@ -256,6 +261,19 @@ fn entry_v2() {
     );
     assert_eq!(encode(&entry), golden);
     assert_eq!(decode(&golden), Ok(entry));
+}
+
+#[test]
+fn entry_v3() {
+    let head = "03 0000000000000001 00000002 00 0000000000000009 00000007 0000";
+    let golden = unhex(&format!("{head} 0001 05 000000ff 0000"));
+    let entry = decode(&golden).unwrap();
+    assert_eq!(encode(&entry), golden);
+    assert_eq!(entry.eviction.unwrap().namespace_reads, [(5, 0xff)]);
+    check_refused(
+        &format!("{head} 0000 0000"),
+        DecodeError::OutOfBounds { what: "number of reads" },
+    );
 }
 
 #[test]
@@ -309,8 +327,8 @@ const HEADER: &str = "01 0000000000000001 00000002";
 
 #[test]
 fn unknown_versions_and_tags_are_refused() {
-    check_refused("03", DecodeError::UnknownVersion { found: 3, known: 2 });
-    check_refused("00", DecodeError::UnknownVersion { found: 0, known: 2 });
+    check_refused("04", DecodeError::UnknownVersion { found: 4, known: 3 });
+    check_refused("00", DecodeError::UnknownVersion { found: 0, known: 3 });
     let refused = |rest: &str, what, tag| {
         check_refused(&format!("{HEADER} 0001 {rest}"), DecodeError::UnknownTag { what, tag });
     };
@@ -318,13 +336,13 @@ fn unknown_versions_and_tags_are_refused() {
     refused("08", "command", 8);
     refused("06 00000000 0001 05", "check", 5);
     refused("06 00000000 0000 0001 05", "step", 5);
-    refused("04 0a", "meta command", 10);
+    refused("04 ff", "meta command", 255);
     refused("02 04 0001 6b", "condition", 4);
     refused("01 00 02", "flag", 2);
     refused("05 00 0001 6b 0000000000000001 0000000000000000 00 00 03", "life", 3);
     assert_eq!(
-        get_reply(&mut unhex("0c")),
-        Err(DecodeError::UnknownTag { what: "result", tag: 12 })
+        get_reply(&mut unhex("0d")),
+        Err(DecodeError::UnknownTag { what: "result", tag: 13 })
     );
     assert_eq!(
         get_reply(&mut unhex("08 04")),
