@@ -262,7 +262,8 @@ fn may_pass(error: &RequestError) -> bool {
             | Refusal::Forbidden { .. }
             | Refusal::DiskFull { .. }
             | Refusal::MemoryFull { .. }
-            | Refusal::KeyFull { .. } => false,
+            | Refusal::KeyFull { .. }
+            | Refusal::OverLimit(_) => false,
         },
     }
 }

@@ -234,6 +234,7 @@ pub(super) fn failure(error: &RequestError) -> Output {
         RequestError::NotApplied(why) => match why {
             Refusal::Forbidden { .. } => format!("NOPERM {why}"),
             Refusal::Founding { .. } => format!("LOADING {why}"),
+            Refusal::OverLimit(violation) => violation.to_redis_error(),
             Refusal::NoCluster | Refusal::NoLeader { .. } | Refusal::Halted { .. } => {
                 format!("CLUSTERDOWN {why}")
             }

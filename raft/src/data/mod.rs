@@ -49,6 +49,7 @@ pub mod stream;
 pub mod string;
 pub mod transaction;
 pub mod tree;
+pub mod usage;
 pub mod wait;
 pub mod zset;
 
@@ -508,7 +509,15 @@ fn one(call: &Call, keyspace: &mut Keyspace, changes: &mut Changes, given: Given
         let output = read(call, &keyspace.view(keyspace.now(), given));
         return fit(output, given.answer_bytes_max).unwrap_or_else(Output::from);
     }
-    let mut edit = keyspace.edit(changes, given);
+    let checkpoint = keyspace.checkpoint(|| call.keys().collect(), changes);
+    let output = write_if_answer_fits(call, keyspace.edit(changes, given), given);
+    match keyspace.enforce_limits(checkpoint, changes) {
+        Ok(()) => output,
+        Err(violation) => Output::Failed(violation.to_redis_error()),
+    }
+}
+
+fn write_if_answer_fits(call: &Call, mut edit: Edit<'_>, given: Given) -> Output {
     if limits::VALUE_BYTES_MAX < given.answer_bytes_max {
         // What a write answers is a value at most, or as much as it was given: no view is needed to go back to.
         return write(call, &mut edit);

@@ -61,7 +61,8 @@ fn take(
                 StepResult::Got(got)
             }
             Step::Put { key, value, ttl } => {
-                let deadline = ttl.map(|ttl| edit.deadline(ttl));
+                let deadline =
+                    ttl.map(|ttl| edit.deadline(ttl)).or_else(|| edit.default_deadline(key));
                 StepResult::Stored { created: !edit.by("SET").put(key, value, deadline), deadline }
             }
             Step::Delete { key } => StepResult::Deleted { existed: edit.by("DEL").remove(key) },

@@ -26,9 +26,11 @@ use std::sync::Arc;
 
 use self::meta::Meta;
 use crate::command::call::Call;
+use crate::command::eviction::Policy;
 use crate::command::meta::MetaCommand;
 use crate::command::{Command, CommandResult, Entry, Reply, codec};
 use crate::data::given::Given;
+use crate::data::keyspace::namespaces::ShardNamespaces;
 use crate::data::keyspace::uses::hash;
 use crate::data::keyspace::{Changes, KEY_OVERHEAD_BYTES, Keyspace, counted_bytes};
 pub use crate::data::stored::Stored;
@@ -58,7 +60,7 @@ pub struct State {
     /// Ascending, neither empty nor touching ranges.
     slots: Arc<[RangeInclusive<Slot>]>,
     epoch: Epoch,
-    /// Empty but in the meta shard.
+    /// Outside the meta shard it has only namespaces.
     meta: Arc<Meta>,
 }
 
@@ -161,7 +163,7 @@ impl State {
         self.epoch
     }
 
-    /// Returns the cluster's map, which is empty but in the meta shard.
+    /// Returns the cluster's map. Outside the meta shard it has only namespaces.
     pub fn meta(&self) -> &Arc<Meta> {
         &self.meta
     }
@@ -190,6 +192,16 @@ impl State {
     /// Returns the part of them that keys with a deadline have.
     pub fn expiring_bytes(&self) -> u64 {
         self.keyspace.expiring_bytes()
+    }
+
+    /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
+    pub fn evictable_bytes(&self, policy: Policy) -> u64 {
+        self.keyspace.evictable_bytes(policy)
+    }
+
+    /// Returns its namespaces.
+    pub fn namespaces(&self) -> &ShardNamespaces {
+        self.keyspace.namespaces()
     }
 
     /// Returns what a command would add if it were applied now.
@@ -283,7 +295,12 @@ impl State {
             | Command::Transact(_) => command.slot().is_some_and(|slot| self.owns(slot)),
         };
         let result = if is_here {
-            self.change(command, changes)
+            let checkpoint = self.keyspace.checkpoint(|| limited_keys(command), changes);
+            let result = self.change(command, changes);
+            match self.keyspace.enforce_limits(checkpoint, changes) {
+                Ok(()) => result,
+                Err(violation) => CommandResult::OverLimit(violation.into()),
+            }
         } else {
             CommandResult::WrongShard { epoch: self.epoch }
         };
@@ -334,7 +351,22 @@ impl State {
         if changed {
             let now = self.now();
             Arc::make_mut(&mut self.meta).change(command, now);
+            if let MetaCommand::Namespaces(namespaces) = command {
+                self.keyspace.set_namespaces(Arc::clone(namespaces));
+            }
         }
         CommandResult::Meta { version: self.meta.version(), changed }
+    }
+}
+
+/// Returns the keys for which a command is checked against the limits of namespaces. Calls are checked one by one.
+fn limited_keys(command: &Command) -> Vec<&[u8]> {
+    match command {
+        Command::Put { key, .. } => vec![key.as_bytes()],
+        Command::Increment { increment, .. } => vec![increment.key.as_bytes()],
+        Command::Transact(transaction) => transaction.keys().map(Key::as_bytes).collect(),
+        Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) | Command::Run(_) => {
+            Vec::new()
+        }
     }
 }

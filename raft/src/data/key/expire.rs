@@ -115,6 +115,8 @@ fn expire(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Wr
 pub(in crate::data) fn set_deadline(edit: &mut Edit<'_>, key: &Key, deadline: Option<LogTime>) {
     if deadline.is_some_and(|deadline| deadline <= edit.now()) {
         edit.remove(key);
+    } else if deadline.is_none() {
+        edit.persist(key);
     } else if let Some(content) = edit.get(key).map(|stored| stored.content()) {
         edit.put_content(key, content, deadline);
     }

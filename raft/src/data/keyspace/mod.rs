@@ -24,11 +24,14 @@ use super::given::{Chance, Given, Looks, Room};
 use super::hash::Hash;
 use super::stored::{Collected, Collects, Plain, Stored, Typed};
 use super::tree::{ByDeadline, ByKey, Iter, Order, Tree};
+use super::usage::Usage;
 use super::{Failure, WRONG_TYPE};
 use crate::types::{Key, LogTime, Revision, TtlMs, Value};
 
 pub mod event;
 mod eviction;
+pub mod namespaces;
+pub mod quota;
 pub mod uses;
 
 use event::{Effect, Event, FIELD_EXPIRY};
@@ -83,6 +86,7 @@ pub struct Keyspace {
     applied: Revision,
     /// How often keys are used. Empty where no policy asks for it.
     uses: Uses,
+    namespaces: namespaces::ShardNamespaces,
 }
 
 impl Keyspace {
@@ -248,6 +252,7 @@ impl Keyspace {
     pub fn store(&mut self, stored: Stored) -> Option<Stored> {
         let bytes = counted_bytes(&stored);
         self.bytes += bytes;
+        self.namespaces.account(stored.key(), |usage| usage + Usage::of(&stored));
         self.collections += usize::from(stored.collection().is_some());
         let due = stored.deadline().is_some().then(|| stored.due());
         let field_due = stored.first_end().map(|end| Stored::due_at(stored.key(), end));
@@ -297,6 +302,10 @@ impl Keyspace {
         }
         let fate = if collection.is_empty() { Fate::Empty } else { Fate::Changed };
         let end = collection.first_end();
+        let [before, after] =
+            [before, after].map(|bytes| Usage::of_size(bytes, deadline.is_some()));
+        self.stored.resized(key.as_bytes(), before, after);
+        self.namespaces.account(key.as_bytes(), |usage| usage + after - before);
         if end != end_before {
             let due = |end| Stored::due_at(key.as_bytes(), end);
             if let Some(before) = end_before.map(due) {
@@ -313,6 +322,7 @@ impl Keyspace {
     fn forget(&mut self, gone: &Stored) {
         let bytes = counted_bytes(gone);
         self.bytes -= bytes;
+        self.namespaces.account(gone.key(), |usage| usage - Usage::of(gone));
         self.collections -= usize::from(gone.collection().is_some());
         if gone.deadline().is_some() {
             self.expiring_bytes -= bytes;
@@ -463,6 +473,7 @@ impl Edit<'_> {
 
     /// Stores plain bytes. Returns whether the key existed.
     pub fn put(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
+        let deadline = self.or_default_deadline(key, deadline);
         let revision = self.note(key);
         self.store(key, Stored::new(key, value, revision, deadline))
     }
@@ -473,6 +484,7 @@ impl Edit<'_> {
             Content::Value(value) => drop(self.put(key, &value, deadline)),
             Content::Collection(collection) if collection.is_empty() => drop(self.remove(key)),
             Content::Collection(collection) => {
+                let deadline = self.or_default_deadline(key, deadline);
                 let revision = self.note(key);
                 self.store(key, Stored::collected(key, collection, revision, deadline));
             }

@@ -29,7 +29,7 @@ pub fn increment(edit: &mut Edit<'_>, asked: &Increment) -> Result<Counted, Unco
     let deadline = match asked.life {
         Life::OfCreated(ttl) if created => Some(edit.deadline(ttl)),
         Life::Renewed(ttl) => Some(edit.deadline(ttl)),
-        Life::Kept | Life::OfCreated(_) => kept,
+        Life::Kept | Life::OfCreated(_) => edit.or_default_deadline(&asked.key, kept),
     };
     let text = Value::try_from(Bytes::from(value.to_string())).expect("twenty bytes at most");
     edit.put(&asked.key, &text, deadline);

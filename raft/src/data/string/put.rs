@@ -15,6 +15,6 @@ pub fn put(
     if let Err(current) = edit.check(key, condition) {
         return CommandResult::ConditionFailed { current };
     }
-    let deadline = ttl.map(|ttl| edit.deadline(ttl));
+    let deadline = ttl.map(|ttl| edit.deadline(ttl)).or_else(|| edit.default_deadline(key));
     CommandResult::Stored { created: !edit.put(key, value, deadline), deadline }
 }

@@ -62,7 +62,7 @@ pub const GETSET: Operation = Operation {
         let (key, value) = (args.key()?, args.value()?);
         Ok(Box::new(move |edit| {
             let before = value_of(edit, &key)?;
-            edit.put(&key, &value, None);
+            edit.put(&key, &value, edit.default_deadline(&key));
             Ok(before)
         }))
     }),
@@ -78,7 +78,7 @@ pub const MSET: Operation = Operation {
         let pairs = pairs(args)?;
         Ok(Box::new(move |edit| {
             for (key, value) in &pairs {
-                edit.put(key, value, None);
+                edit.put(key, value, edit.default_deadline(key));
             }
             Ok(Output::Done)
         }))
@@ -140,12 +140,16 @@ fn set(args: &mut Args<'_>) -> Result<Write, Failure> {
     Ok(Box::new(move |edit| {
         let before = edit.get(&key);
         let exists = before.is_some();
-        let kept = before.and_then(Stored::deadline).filter(|_| options.keeps_ttl);
+        let implied = if options.keeps_ttl {
+            before.and_then(Stored::deadline)
+        } else {
+            edit.default_deadline(&key)
+        };
         let returned = if options.returns { value_of(edit, &key)? } else { Output::Done };
         if options.exists.is_some_and(|wanted| wanted != exists) {
             return Ok(if options.returns { returned } else { Output::Nil });
         }
-        let deadline = options.expires.map(|moment| moment.after(edit.now())).or(kept);
+        let deadline = options.expires.map(|moment| moment.after(edit.now())).or(implied);
         edit.put(&key, &value, deadline);
         Ok(returned)
     }))
