@@ -509,11 +509,20 @@ fn one(call: &Call, keyspace: &mut Keyspace, changes: &mut Changes, given: Given
         let output = read(call, &keyspace.view(keyspace.now(), given));
         return fit(output, given.answer_bytes_max).unwrap_or_else(Output::from);
     }
-    let checkpoint = keyspace.checkpoint(|| call.keys().collect(), changes);
+    let checkpoint = keyspace.checkpoint(|| limited_keys(call), changes);
     let output = write_if_answer_fits(call, keyspace.edit(changes, given), given);
     match keyspace.enforce_limits(checkpoint, changes) {
         Ok(()) => output,
         Err(violation) => Output::Failed(violation.to_redis_error()),
+    }
+}
+
+/// Returns the keys for which a call is checked against the limits of namespaces. A group notes what it delivers, and must
+/// be able to drain a stream that is full.
+fn limited_keys(call: &Call) -> Vec<&[u8]> {
+    match Operation::numbered(call.operation).map(|it| it.name) {
+        Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM") => Vec::new(),
+        _ => call.keys().collect(),
     }
 }
 

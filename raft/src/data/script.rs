@@ -239,7 +239,8 @@ impl Stage {
             return Err("ERR Script attempted to access a key in another slot than those of its KEYS: give them a common {tag}, and pass one at least".into());
         }
         if let Run::Ahead(_) = operation.run {
-            return self.lead(&call);
+            // The script may catch its error, and must then find nothing of it done.
+            return Ok(self.attempt(|stage| stage.lead(&call)));
         }
         Ok(self.carry_out(&call))
     }

@@ -98,8 +98,10 @@ impl Keyspace {
         deltas.into_iter().find_map(|(index, Delta { removed, written })| {
             let (namespace, usage) = (&settings.list()[index], self.namespaces.usage(index));
             let quota = namespace.quota_bytes?;
-            let evictable = (usage - written).within(namespace.quota_policy().scope());
-            let exceeds = removed.bytes < written.bytes && quota < usage.bytes - evictable.bytes;
+            let scope = namespace.quota_policy().scope();
+            let pinned = |usage: Usage| usage.bytes - usage.within(scope).bytes;
+            let grows = removed.bytes < written.bytes || pinned(removed) < pinned(written);
+            let exceeds = grows && quota < pinned(usage - written) + written.bytes;
             exceeds.then(|| violation(index, Limit::Quota, quota))
         })
     }

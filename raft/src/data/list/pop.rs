@@ -3,7 +3,9 @@
 use super::{End, List};
 use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR, integer, patience};
+use crate::data::key::expire::set_deadline;
 use crate::data::keyspace::Edit;
+use crate::data::stored::Stored;
 use crate::data::{Failure, Keys, Operation, Run, Write};
 use crate::types::Key;
 
@@ -195,7 +197,8 @@ fn move_item(
     if edit.find::<List>(from)?.is_none() {
         return Ok(Output::Nil);
     }
-    edit.find::<List>(to)?;
+    let is_only_item = edit.find::<List>(to)?.is_some_and(|list| from == to && list.len() == 1);
+    let deadline = edit.get(to).and_then(Stored::deadline);
     let Some(Output::Bytes(item)) = take(edit, from, first, 1)?.pop() else {
         return Ok(Output::Nil);
     };
@@ -206,5 +209,9 @@ fn move_item(
             Ok(())
         },
     )?;
+    // The key was gone for a moment, and its time to live with it.
+    if is_only_item && edit.get(to).and_then(Stored::deadline) != deadline {
+        set_deadline(edit, to, deadline);
+    }
     Ok(Output::Bytes(item))
 }

@@ -267,3 +267,54 @@ fn default_ttl_goes_to_keys_that_are_created_or_set() {
         CommandResult::Stored { created: true, deadline: None }
     );
 }
+
+fn output(state: &mut State, line: &str) -> Output {
+    let CommandResult::Outputs(Some(mut outputs)) = apply(state, redis(line)) else {
+        panic!("{line}")
+    };
+    outputs.remove(0)
+}
+
+#[test]
+fn persist_cannot_pin_more_than_a_volatile_quota() {
+    let mut state = state();
+    apply(&mut state, settings(1, [namespace("v", 150, Policy::VolatileTtl)]));
+    let lines = ["SET v1 x EX 9", "SET v2 x EX 9", "PERSIST v1", "PERSIST v2"];
+    state.apply(&entry(lines.map(redis).into()));
+    assert_eq!(scanned(&state, "v").within(Scope::Expiring).keys, 1);
+}
+
+#[test]
+fn a_group_drains_a_stream_that_is_over_its_quota() {
+    let mut state = state();
+    state.apply(&entry(["XADD q 1 f v", "XGROUP CREATE q g 0"].map(redis).into()));
+    apply(&mut state, settings(1, [namespace("q", 1, Policy::NoEviction)]));
+    assert!(matches!(output(&mut state, "XADD q 2 f v"), Output::Failed(_)));
+    output(&mut state, "XREADGROUP GROUP g c STREAMS q >");
+    assert_eq!(output(&mut state, "XACK q g 1"), Output::Integer(1));
+}
+
+#[test]
+fn rotating_one_item_keeps_the_time_to_live_or_none() {
+    let (mut state, default_ttl) = (state(), Some(TtlMs(60_000)));
+    apply(
+        &mut state,
+        settings(1, [Namespace { default_ttl, ..namespace("t", 9_000, Policy::NoEviction) }]),
+    );
+    output(&mut state, "RPUSH t a");
+    for (change, ttl) in [("EXPIRE t 9", 9), ("PERSIST t", -1)] {
+        state.apply(&entry([change, "RPOPLPUSH t t"].map(redis).into()));
+        assert_eq!(output(&mut state, "TTL t"), Output::Integer(ttl));
+    }
+}
+
+#[test]
+fn a_refused_store_that_a_script_catches_deletes_nothing() {
+    let mut state = state();
+    apply(&mut state, settings(1, [namespace("m", 100, Policy::NoEviction)]));
+    state.apply(&entry(["SET m old", "GEOADD geo 1 1 somewhere"].map(redis).into()));
+    let script = "EVAL redis.pcall('GEOSEARCHSTORE','m','geo','FROMLONLAT',1,1,'BYRADIUS',5,'km');redis.call('SET','ran',1) 0";
+    state.run_scripts(entry(vec![redis(script)]), &mut crate::script::run);
+    let expected = ["old", "1"].map(|it| Output::Bytes(it.into()));
+    assert_eq!(output(&mut state, "MGET m ran"), Output::List(expected.into()));
+}

@@ -337,6 +337,7 @@ fn check_outputs(outputs: &[Output]) -> Result<(), Unwritten> {
     let failed =
         outputs.iter().find_map(|it| if let Output::Failed(why) = it { Some(why) } else { None });
     failed.map_or(Ok(()), |why| {
+        let why = format!("its key is now missing or incomplete, since items were refused ({why})");
         Err(Unwritten {
             problem: refused(409, "command-failed", "Items were not stored", why, ""),
             in_part: true,
