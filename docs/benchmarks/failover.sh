@@ -41,5 +41,5 @@ PY
     start_node "$leader" "$(http "$leader")" "$(peer "$leader")"
     pids[leader - 1]=${pids[-1]}
     unset 'pids[-1]'
-done >"$work/gaps"
+done >"$work/gaps" 2> >(grep -v ' Killed ' >&2)
 sort -n "$work/gaps" | awk '{ ms[NR] = $1 } END { printf "longest gap of %d: p50 %d ms, worst %d ms\n", NR, ms[int((NR + 1) / 2)], ms[NR] }'

@@ -45,8 +45,9 @@ function init(arguments)
 end
 function request() return requests[math.random(#requests)] end
 LUA
+# Long enough that the 64 handshakes at its start count little.
 rate() {
-    wrk -t1 -c64 -d4s --timeout 10s -s load.lua -H "Authorization: Bearer $token" "$2" -- "$1" |
+    wrk -t1 -c64 -d12s --timeout 10s -s load.lua -H "Authorization: Bearer $token" "$2" -- "$1" |
         awk '/Non-2xx|Socket errors/ { print >"/dev/stderr"; exit 1 } /Requests\/sec/ { print $2 }'
 }
 for method in PUT GET; do

@@ -299,11 +299,14 @@ pub(super) struct Outgoing {
     chunks: VecDeque<Bytes>,
     heads: BytesMut,
     bytes: usize,
+    /// Whether any wait, here or in the stream: TLS takes more than its socket does.
+    is_unflushed: bool,
 }
 
 impl Outgoing {
     pub(super) fn push(&mut self, frame: Frame) {
         self.bytes += frame.len();
+        self.is_unflushed = true;
         self.heads.reserve(HEAD_BYTES);
         frame.put_head(&mut self.heads);
         self.chunks.push_back(self.heads.split().freeze());
@@ -313,7 +316,7 @@ impl Outgoing {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.chunks.is_empty()
+        !self.is_unflushed
     }
 
     /// Returns how many bytes wait.
@@ -334,7 +337,9 @@ impl Outgoing {
                 written => self.advance(written),
             }
         }
-        writer.flush().await
+        writer.flush().await?;
+        self.is_unflushed = false;
+        Ok(())
     }
 
     fn advance(&mut self, mut written: usize) {

@@ -402,3 +402,13 @@ fn short_writes_go_on_where_they_stopped() {
         assert!(1 < written(bytes_max).writes);
     }
 }
+
+/// Or its end would stay in the buffer of TLS until another frame is sent.
+#[tokio::test(start_paused = true)]
+async fn a_frame_waits_until_its_stream_is_flushed() {
+    let (near, _far) = tokio::io::duplex(1);
+    let (mut buffered, mut outgoing) = (tokio::io::BufWriter::new(near), Outgoing::default());
+    outgoing.push(Frame { kind: GOODBYE, group: GROUP, correlation: 0, body: Bytes::new() });
+    assert!(timeout(Duration::from_secs(1), outgoing.flush(&mut buffered)).await.is_err());
+    assert!(!outgoing.is_empty());
+}
