@@ -34,7 +34,7 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
         let mut arguments = words(&["start", "--http", &http[node], "--peer", &peer[node]]);
         arguments.extend([OsString::from("--data"), folder.join("data").into()]);
         let mut environment: Vec<_> =
-            // By variables: a release that does not know them passes them over.
+            // By variables: a script can take them away for a release that does not know them.
             vec![
                 ("STEADFAST_REDIS".to_owned(), redis[node].clone()),
                 ("STEADFAST_REDIS_CLUSTER".to_owned(), cluster[node].clone()),

@@ -203,7 +203,9 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         }
     };
     if let Some(content) = body {
-        operation["requestBody"] = json!({ "required": true, "content": content });
+        // An empty message is one, too.
+        let required = route.name != "publish";
+        operation["requestBody"] = json!({ "required": required, "content": content });
     }
     let mut responses = Map::new();
     for (status, what, answer) in route.answers {
