@@ -1,7 +1,7 @@
 //! Checkers of lists and queues. Items are unique, so each names the push that it came from.
 //!
 //! **`append`.** An append is told its position, and a read shows the position of each item. If they all agree, what is
-//! left to check is the list's length, which is a counter: [`super::counter`] decides whether that is linearizable.
+//! left to check is the list's length, which is a counter: [`mod@super::counter`] decides whether that is linearizable.
 //!
 //! **`queue`.** Each pop proves that certain items were gone when it ended: those acknowledged before its own item was
 //! pushed or, if it found the queue empty, before it began. Each of them must have been delivered by a pop that had
