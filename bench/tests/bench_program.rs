@@ -51,7 +51,7 @@ fn serve() -> (SocketAddr, Receiver<()>) {
 
 #[test]
 fn bench_exits_as_scripts_expect() {
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("one");
+    let silent = TcpListener::bind("127.0.0.2:0").expect("a port").local_addr().expect("one");
     let output = bench(&format!("--endpoint {silent}")).output().expect("it starts");
     check(&output, 6, "does not answer");
     check(&bench("--reads 2").output().expect("it starts"), 2, "from 0 to 1");

@@ -56,7 +56,8 @@ fn node_at(listener: TcpListener, answer: impl Fn(&str) -> String + Send + 'stat
             }
             assert!(!request.is_empty());
             count.fetch_add(1, Ordering::Relaxed);
-            let answer = answer(&request);
+            // Or the client's next write could race with the close, on this connection.
+            let answer = answer(&request).replacen("\r\n", "\r\nconnection: close\r\n", 1);
             *seen.lock().expect("no panic") = request;
             stream.write_all(answer.as_bytes()).await.expect("it listens");
         }
@@ -89,9 +90,9 @@ impl Node {
     }
 }
 
-/// Returns an endpoint at which nobody listens.
+/// Returns an endpoint at which nobody listens: on an address of its own, for other tests may get the same port.
 async fn nobody() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let listener = TcpListener::bind("127.0.0.2:0").await.expect("a free port");
     format!("http://{}", listener.local_addr().expect("bound"))
 }
 
