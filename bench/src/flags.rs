@@ -13,7 +13,7 @@ use steadfast_cli::command::Globals;
 use crate::error::BenchError;
 use crate::load::{Choice, Length, Load};
 use crate::report::{Report, live, page};
-use crate::target::{Route, Target};
+use crate::target::{Route, Target, read_tls};
 use crate::units::{self, grouped};
 use crate::wire::{Protocol, Shape};
 
@@ -139,7 +139,11 @@ impl Flags {
                 &["127.0.0.1:7601", "127.0.0.1:7602", "127.0.0.1:7603"]
             }
         };
-        let target = Target::find(&self.named, defaults, self.route, &load.shape)?;
+        let (ca, cert) = (globals.ca.as_deref(), globals.cert.as_deref());
+        let wants_tls =
+            ca.or(cert).is_some() || self.named.iter().any(|it| it.starts_with("https://"));
+        let tls = wants_tls.then(|| read_tls(ca, cert)).transpose()?;
+        let target = Target::find(&self.named, defaults, tls.as_ref(), self.route, &load.shape)?;
         let is_live = !globals.quiet && std::io::stderr().is_terminal();
         if 0.0 < self.reads && !self.no_fill {
             if is_live {
@@ -191,6 +195,7 @@ impl Flags {
                 protocol: self.protocol,
                 value_bytes: self.value_size,
                 ttl: self.ttl,
+                command: None,
                 token,
                 replicas: self.wait,
                 timeout: globals.timeout.unwrap_or(TIMEOUT),

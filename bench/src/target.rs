@@ -1,15 +1,20 @@
 //! Which servers are asked, and which of them leads a key.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::de::DeserializeOwned;
 use steadfast_cli::api::routing::Routing;
 use steadfast_cli::api::slot;
+use steadfast_cli::client::tls::Tls;
 
 use crate::error::BenchError;
 use crate::keys::{self, Digits};
@@ -34,11 +39,12 @@ pub(crate) enum Route {
 }
 
 /// A server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     /// `host:port`, as it was typed.
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
 }
 
 /// The servers of a load.
@@ -75,10 +81,44 @@ impl Leaders {
     }
 }
 
+/// Reads the CAs to trust and the certificate to show.
+pub(crate) fn read_tls(
+    ca: Option<&Path>,
+    cert: Option<&Path>,
+) -> Result<Arc<ClientConfig>, BenchError> {
+    let tls = Tls::read(ca, cert).map_err(|error| {
+        BenchError::usage(error.to_string(), "name PEM files by --ca and --cert")
+    })?;
+    Ok(Arc::new(tls.into_config()))
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.trim_start_matches("http://").trim_start_matches("https://")
+}
+
+/// Sends a request, and returns what `parse` finds in the answer.
+fn exchange<T>(
+    mut stream: impl Read + Write,
+    request: &[u8],
+    mut parse: impl FnMut(&[u8]) -> Result<Option<T>, Garbage>,
+) -> Result<T, String> {
+    stream.write_all(request).map_err(|error| error.to_string())?;
+    let (mut received, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
+    loop {
+        match stream.read(&mut buffer).map_err(|error| error.to_string())? {
+            0 => return Err("it closed the connection without an answer".to_owned()),
+            length => received.extend_from_slice(&buffer[..length]),
+        }
+        if let Some(answer) = parse(&received).map_err(|Garbage(what)| what)? {
+            return Ok(answer);
+        }
+    }
+}
+
 impl Endpoint {
-    /// Reads `host:port`, with or without `http://`.
-    pub(crate) fn new(text: &str) -> Result<Self, BenchError> {
-        let name = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    /// Reads `host:port`, with or without a scheme. `http://` turns TLS off.
+    pub(crate) fn new(text: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, BenchError> {
+        let name = without_scheme(text.trim()).trim_end_matches('/');
         let advice = "name a server as HOST:PORT, such as 127.0.0.1:7301";
         let unknown =
             |why: &str| BenchError::usage(format!("{name:?} is no server: {why}"), advice);
@@ -87,28 +127,34 @@ impl Endpoint {
         // What listens on loopback mostly does so at 127.0.0.1 alone.
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let address = addresses.first().ok_or_else(|| unknown("the name leads nowhere"))?;
-        Ok(Self { name: name.to_owned(), address: *address })
+        let tls = tls.filter(|_| !text.trim().starts_with("http://")).cloned();
+        Ok(Self { name: name.to_owned(), address: *address, tls })
+    }
+
+    /// Returns the TLS state of a new connection, if it speaks TLS.
+    pub(crate) fn begin_tls(&self) -> io::Result<Option<ClientConnection>> {
+        let Some(config) = &self.tls else { return Ok(None) };
+        let (host, _port) = self.name.rsplit_once(':').unwrap_or_default();
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+            .map_err(io::Error::other)?;
+        let mut tls = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+        // It holds one batch of requests at most.
+        tls.set_buffer_limit(None);
+        Ok(Some(tls))
     }
 
     /// Sends bytes on a connection of its own, and returns what `parse` finds in the answer.
     fn converse<T>(
         &self,
         request: &[u8],
-        mut parse: impl FnMut(&[u8]) -> Result<Option<T>, Garbage>,
+        parse: impl FnMut(&[u8]) -> Result<Option<T>, Garbage>,
     ) -> Result<T, String> {
-        let mut stream = TcpStream::connect_timeout(&self.address, PATIENCE)
+        let stream = TcpStream::connect_timeout(&self.address, PATIENCE)
             .and_then(|stream| stream.set_read_timeout(Some(PATIENCE)).map(|()| stream))
             .map_err(|error| error.to_string())?;
-        stream.write_all(request).map_err(|error| error.to_string())?;
-        let (mut received, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
-        loop {
-            match stream.read(&mut buffer).map_err(|error| error.to_string())? {
-                0 => return Err("it closed the connection without an answer".to_owned()),
-                length => received.extend_from_slice(&buffer[..length]),
-            }
-            if let Some(answer) = parse(&received).map_err(|Garbage(what)| what)? {
-                return Ok(answer);
-            }
+        match self.begin_tls().map_err(|error| error.to_string())? {
+            Some(tls) => exchange(StreamOwned::new(tls, stream), request, parse),
+            None => exchange(stream, request, parse),
         }
     }
 
@@ -195,15 +241,20 @@ impl Target {
     pub(crate) fn find(
         typed: &[String],
         defaults: &[&str],
+        tls: Option<&Arc<ClientConfig>>,
         route: Route,
         shape: &Shape,
     ) -> Result<Self, BenchError> {
         let mut endpoints = Vec::new();
         let mut why = String::new();
         let names = typed.iter().map(String::as_str);
-        let names: Vec<_> = if typed.is_empty() { defaults.to_vec() } else { names.collect() };
+        let names: Vec<_> = if typed.is_empty() {
+            defaults.iter().map(|it| without_scheme(it)).collect()
+        } else {
+            names.collect()
+        };
         for name in names {
-            let endpoint = Endpoint::new(name)?;
+            let endpoint = Endpoint::new(name, tls)?;
             match endpoint.check(shape, route) {
                 Ok(()) => endpoints.push(endpoint),
                 Err(error) if typed.is_empty() => why = format!("{name}: {error}"),
@@ -235,7 +286,8 @@ impl Target {
             )
         })?;
         let names: BTreeSet<_> = led.iter().map(|(_, name)| name).collect();
-        let leading: Result<_, _> = names.into_iter().map(|name| Endpoint::new(name)).collect();
+        let leading: Result<_, _> =
+            names.into_iter().map(|name| Endpoint::new(name, endpoints[0].tls.as_ref())).collect();
         let target = Self { endpoints: leading?, leaders: Some(Leaders::new()) };
         target.note(led);
         Ok(target)
@@ -265,6 +317,8 @@ fn silent(who: &str, why: &str) -> BenchError {
     let wants_token = ["401", "NOAUTH", "WRONGPASS"].iter().any(|word| why.contains(word));
     let next = if wants_token {
         "show the cluster's token by --token-file FILE"
+    } else if ["tls-required", "TLS", "certificate"].iter().any(|word| why.contains(word)) {
+        "name the cluster's CA by --ca FILE, and nodes as their certificates do, without http://"
     } else if why.contains("MOVED") {
         "ask who leads each key by --route leader"
     } else {
@@ -310,7 +364,7 @@ fn steadfast_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led,
         let leader = leader.ok_or_else(|| format!("shard s{} has no leader", shard.id))?;
         let node = last.nodes.iter().find(|node| node.id == leader);
         let node = node.ok_or_else(|| format!("node {leader} has no address"))?;
-        let name = node.http.trim_start_matches("http://");
+        let name = without_scheme(&node.http);
         led.extend(shard.slots.iter().map(|(first, last)| (*first..=*last, name.to_owned())));
     }
     if led.is_empty() { Err("the cluster has no shards yet".to_owned()) } else { Ok(led) }
@@ -382,17 +436,17 @@ mod tests {
 
     #[test]
     fn endpoints_are_named_as_people_do() {
-        let endpoint = Endpoint::new(" http://127.0.0.1:7301/ ").expect("good");
+        let endpoint = Endpoint::new(" http://127.0.0.1:7301/ ", None).expect("good");
         assert_eq!(endpoint.name, "127.0.0.1:7301");
         for bad in ["", "127.0.0.1", "127.0.0.1:99999", "a b:1"] {
-            let trouble = Endpoint::new(bad).expect_err(bad).to_text();
+            let trouble = Endpoint::new(bad, None).expect_err(bad).to_text();
             assert!(trouble.contains("HOST:PORT"), "{trouble}");
         }
     }
 
     #[test]
     fn leaders_are_read_from_cluster_slots() {
-        let asked = Endpoint::new("127.0.0.1:7601").expect("good");
+        let asked = Endpoint::new("127.0.0.1:7601", None).expect("good");
         let answer = b"*2\r\n*4\r\n:0\r\n:99\r\n*3\r\n$9\r\n127.0.0.2\r\n:7602\r\n$1\r\na\r\n*3\r\n$1\r\nb\r\n:1\r\n$1\r\nb\r\n\
             *3\r\n:100\r\n:16383\r\n*2\r\n$0\r\n\r\n:7601\r\n";
         let (reply, length) = redis::reply(answer, 0).expect("replies").expect("whole");

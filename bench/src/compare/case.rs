@@ -9,6 +9,19 @@ const MANY: usize = 64;
 /// The exponent by which the most wanted keys of real caches are wanted.
 const ZIPF: f64 = 0.99;
 
+/// A token bucket, as rate limiters have it.
+const SCRIPT: &str = "\
+local rate, size = tonumber(ARGV[1]), tonumber(ARGV[2])
+local now = tonumber(redis.call('TIME')[1])
+local bucket = redis.call('HMGET', KEYS[1], 'tokens', 'at')
+local tokens = tonumber(bucket[1]) or size
+local at = tonumber(bucket[2]) or now
+tokens = math.min(size, tokens + (now - at) * rate)
+local taken = tokens >= 1 and 1 or 0
+redis.call('HSET', KEYS[1], 'tokens', tokens - taken, 'at', now)
+redis.call('EXPIRE', KEYS[1], 3600)
+return taken";
+
 /// A load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Case {
@@ -18,6 +31,8 @@ pub(crate) struct Case {
     pub(crate) route: Route,
     pub(crate) connections: usize,
     pub(crate) depth: usize,
+    /// What writes, if not SET.
+    pub(crate) command: Option<&'static [&'static str]>,
     pub(crate) reads: f64,
     pub(crate) zipf: Option<f64>,
     /// Half of the requests a second that this other load had are due, whatever the servers do.
@@ -39,14 +54,20 @@ const HTTP: Case = Case {
     route: Route::Leader,
     connections: MANY,
     depth: 1,
+    command: None,
     reads: 0.0,
     zipf: None,
     half_of: None,
 };
 const REDIS: Case = Case { side: Side::Redis, ..HTTP };
+const HSET: Case = Case { command: Some(&["HSET", "KEY", "field", "VALUE"]), ..REDIS };
+const LPUSH: Case = Case { command: Some(&["LPUSH", "KEY", "VALUE"]), ..REDIS };
+const SADD: Case = Case { command: Some(&["SADD", "KEY", "VALUE"]), ..REDIS };
+const ZADD: Case = Case { command: Some(&["ZADD", "KEY", "1", "VALUE"]), ..REDIS };
+const EVAL: Case = Case { command: Some(&["EVAL", SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
 /// All of them, in the order in which they are measured.
-pub(crate) const CASES: [Case; 13] = [
+pub(crate) const CASES: [Case; 23] = [
     Case { name: "http-put", about: "writes, 64 clients, each key at its leader", ..HTTP },
     Case {
         name: "http-put-half",
@@ -93,6 +114,16 @@ pub(crate) const CASES: [Case; 13] = [
         zipf: Some(ZIPF),
         ..REDIS
     },
+    Case { name: "redis-hset", about: "HSET of one field, 64 clients", ..HSET },
+    Case { name: "redis-hset-16", about: "the same, 16 at a time", depth: 16, ..HSET },
+    Case { name: "redis-lpush", about: "LPUSH, 64 clients", ..LPUSH },
+    Case { name: "redis-lpush-16", about: "the same, 16 at a time", depth: 16, ..LPUSH },
+    Case { name: "redis-sadd", about: "SADD of a new member, 64 clients", ..SADD },
+    Case { name: "redis-sadd-16", about: "the same, 16 at a time", depth: 16, ..SADD },
+    Case { name: "redis-zadd", about: "ZADD of a new member, 64 clients", ..ZADD },
+    Case { name: "redis-zadd-16", about: "the same, 16 at a time", depth: 16, ..ZADD },
+    Case { name: "redis-eval", about: "EVAL of a token bucket in ten lines, 64 clients", ..EVAL },
+    Case { name: "redis-eval-16", about: "the same, 16 at a time", depth: 16, ..EVAL },
 ];
 
 impl Case {
@@ -154,7 +185,7 @@ mod tests {
         let etcd = names(&[], &[Kind::Steadfast, Kind::Etcd]).expect("some");
         assert!(etcd.len() == 7 && etcd.iter().all(|name| name.starts_with("http-")), "{etcd:?}");
         let redis = names(&[], &[Kind::Steadfast, Kind::Redis, Kind::RedisAlone]).expect("some");
-        assert!(redis.len() == 6 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
+        assert!(redis.len() == 16 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
         assert_eq!(names(&[], &[Kind::Steadfast]).map(|all| all.len()), Ok(CASES.len()));
         assert_eq!(names(&["http-get"], &[Kind::Steadfast, Kind::Bare]), Ok(vec!["http-get"]));
     }

@@ -35,8 +35,8 @@ Examples:
 
 Servers are started for it, on free ports of loopback and in a temporary directory, and end with it. Three
 nodes of steadfast take part in any case, and are first; name them for other settings: shards, nodes (1, or 3
-to 9), binary, and any other of `steadfast start` as it stands in a settings file, such as
-steadfast:heartbeat_ms=200.
+to 9), binary, tls (true), eviction (a policy), and any other of `steadfast start` as it stands in a settings
+file, such as steadfast:heartbeat_ms=200.
 
   etcd    three members, asked by the JSON gateway
   redis   for writes a primary with two replicas, each with appendfsync always, and WAIT 1 behind the
@@ -278,7 +278,7 @@ impl RunningServers<'_> {
             self.rows.iter().find(|row| Some(row.load) == case.half_of && row.fleet == fleet);
         let whole = whole.and_then(|row| row.rounds.last()).map(|it| it.requests_per_second);
         let fleet = &self.fleets[fleet];
-        let shape = shape(self.flags.value_size);
+        let shape = Shape { command: case.command, ..shape(self.flags.value_size) };
         let (target, shape) = fleet.target(case.protocols(), case.route, &shape)?;
         let load = Load { shape, rate: whole.map(|it| it / 2.0), ..self.flags.load(case) };
         let (usage, syncs) = (fleet.usage()?, fleet.syncs());
@@ -291,7 +291,15 @@ impl RunningServers<'_> {
 /// Returns what shapes the requests; the protocol is that of the servers.
 pub(crate) fn shape(value_bytes: usize) -> Shape {
     let (ttl, token, replicas) = (None, None, 0);
-    Shape { protocol: Protocol::Http, value_bytes, ttl, token, replicas, timeout: TIMEOUT }
+    Shape {
+        protocol: Protocol::Http,
+        value_bytes,
+        ttl,
+        command: None,
+        token,
+        replicas,
+        timeout: TIMEOUT,
+    }
 }
 
 impl Round {
@@ -330,7 +338,7 @@ impl Row {
         let syncs: Option<f64> = self.rounds.iter().map(|round| round.syncs).sum();
         let syncs = syncs.map(|_| digits3(self.per_answer(|it| it.syncs.unwrap_or_default())));
         format!(
-            "{:<13} {:<24} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
+            "{:<14} {:<24} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
             self.load,
             self.servers,
             grouped(units::whole(self.median(|it| it.requests_per_second))),
@@ -356,7 +364,7 @@ impl Row {
         );
         let cpu = self.per_answer(|it| it.cpu_s) / other.per_answer(|it| it.cpu_s).max(1e-9);
         format!(
-            "{:<13} {:<24} {:>10} {:>9} {:>9} {:>9}   rates from {} to {}\n",
+            "{:<14} {:<24} {:>10} {:>9} {:>9} {:>9}   rates from {} to {}\n",
             "",
             format!("  {} times", self.servers),
             digits3(median(rates)),
@@ -399,7 +407,7 @@ impl Comparison {
             latency(self.disk.sync_p99_us),
         );
         text += &format!(
-            "{:<13} {:<24} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
+            "{:<14} {:<24} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
             "load",
             "servers",
             "requests/s",

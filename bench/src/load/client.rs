@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::SocketAddr;
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
+use rustls::ClientConnection;
 
 use crate::clock::Nanos;
+use crate::target::Endpoint;
 use crate::wire::Asked;
 
 /// A client sends one batch of requests at a time, to one server, and waits for all answers.
@@ -34,17 +35,18 @@ pub(super) struct Client {
 #[derive(Debug)]
 struct Link {
     server: usize,
-    address: SocketAddr,
+    endpoint: Endpoint,
     token: Token,
     stream: Option<TcpStream>,
+    tls: Option<Box<ClientConnection>>,
     /// It has carried requests.
     is_used: bool,
 }
 
 impl Client {
     /// Adds a connection to make when it is needed.
-    pub(super) fn add_link(&mut self, server: usize, address: SocketAddr, token: Token) {
-        self.links.push(Link { server, address, token, stream: None, is_used: false });
+    pub(super) fn add_link(&mut self, server: usize, endpoint: Endpoint, token: Token) {
+        self.links.push(Link { server, endpoint, token, stream: None, tls: None, is_used: false });
     }
 
     /// Returns the server of its first connection.
@@ -93,9 +95,18 @@ impl Client {
 
     /// Sends what the connection takes.
     pub(super) fn send(&mut self) -> io::Result<()> {
-        let Some(stream) = &mut self.links[self.at].stream else { return Ok(()) };
-        while self.sent < self.out.len() {
-            match stream.write(&self.out[self.sent..]) {
+        let Link { stream: Some(stream), tls, .. } = &mut self.links[self.at] else {
+            return Ok(());
+        };
+        loop {
+            let rest = &self.out[self.sent..];
+            let taken = match tls {
+                Some(tls) if !rest.is_empty() => tls.writer().write(rest),
+                Some(tls) if tls.wants_write() => tls.write_tls(stream).map(|_| 0),
+                None if !rest.is_empty() => stream.write(rest),
+                Some(_) | None => return Ok(()),
+            };
+            match taken {
                 Ok(length) => self.sent += length,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 // There is no room, or it is not connected yet: an event will say when.
@@ -103,7 +114,25 @@ impl Client {
                 Err(error) => return Err(error),
             }
         }
-        Ok(())
+    }
+
+    /// Returns the plain text of received bytes: with TLS it is put into `plain`.
+    pub(super) fn decrypt<'a>(
+        &mut self,
+        mut received: &'a [u8],
+        plain: &'a mut Vec<u8>,
+    ) -> io::Result<&'a [u8]> {
+        let Some(tls) = &mut self.links[self.at].tls else { return Ok(received) };
+        plain.clear();
+        while !received.is_empty() && 0 < tls.read_tls(&mut received)? {
+            let state = tls.process_new_packets().map_err(io::Error::other)?;
+            let start = plain.len();
+            plain.resize(start + state.plaintext_bytes_to_read(), 0);
+            tls.reader().read_exact(&mut plain[start..])?;
+        }
+        // The handshake may have gone a step further.
+        self.send()?;
+        Ok(plain)
     }
 
     /// Reads what has come. `None`: nothing has.
@@ -132,7 +161,8 @@ impl Link {
         if self.stream.is_some() {
             return Ok(());
         }
-        let mut stream = TcpStream::connect(self.address)?;
+        let mut stream = TcpStream::connect(self.endpoint.address)?;
+        self.tls = self.endpoint.begin_tls()?.map(Box::new);
         stream.set_nodelay(true)?;
         registry.register(&mut stream, self.token, Interest::READABLE | Interest::WRITABLE)?;
         (self.stream, self.is_used) = (Some(stream), false);

@@ -265,7 +265,7 @@ impl Load {
             for link in 0..links {
                 let server = (number + link) % servers.len();
                 let token = Token(clients.len() * links + link);
-                client.add_link(server, servers[server].address, token);
+                client.add_link(server, servers[server].clone(), token);
             }
             clients.push(client);
         }
@@ -395,7 +395,7 @@ mod tests {
                 thread::spawn(move || drop(converse(stream, &store, &served, quirk)));
             }
         });
-        let endpoint = Endpoint { name: address.to_string(), address };
+        let endpoint = Endpoint { name: address.to_string(), address, tls: None };
         (Target::routed(vec![endpoint], Route::Any, &shape()).expect("no questions"), store)
     }
 
@@ -458,6 +458,7 @@ mod tests {
 
     fn shape() -> Shape {
         Shape {
+            command: None,
             protocol: Protocol::Redis,
             value_bytes: 100,
             ttl: None,

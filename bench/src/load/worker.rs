@@ -66,6 +66,8 @@ pub(super) struct Worker<'a> {
     tally: Tally,
     ear: Poller,
     buffer: Vec<u8>,
+    /// What was decrypted of it.
+    plain: Vec<u8>,
 }
 
 impl<'a> Worker<'a> {
@@ -90,6 +92,7 @@ impl<'a> Worker<'a> {
             tally: Tally::new(),
             ear,
             buffer: vec![0; BUFFER_BYTES],
+            plain: Vec::new(),
         })
     }
 
@@ -248,6 +251,7 @@ impl<'a> Worker<'a> {
     /// Reads all that has come for a client. `is_closed`: no more will.
     fn receive(&mut self, id: usize, is_closed: bool) {
         let mut buffer = std::mem::take(&mut self.buffer);
+        let mut plain = std::mem::take(&mut self.plain);
         loop {
             let received = self.clients[id].receive(&mut buffer);
             let now = clock::now();
@@ -257,7 +261,10 @@ impl<'a> Worker<'a> {
                 Ok(None) => break,
                 Ok(Some(length)) => {
                     let is_last = is_closed && is_all(length);
-                    let done = self.judge(id, &buffer[..length], is_last, now);
+                    let fresh = self.clients[id].decrypt(&buffer[..length], &mut plain);
+                    let done = fresh
+                        .map_err(|error| broken(&error))
+                        .and_then(|fresh| self.judge(id, fresh, is_last, now));
                     done.map(|is_done| (is_done, is_last || !is_all(length)))
                 }
                 Err(error) => Err(broken(&error)),
@@ -277,7 +284,7 @@ impl<'a> Worker<'a> {
                 }
             }
         }
-        self.buffer = buffer;
+        (self.buffer, self.plain) = (buffer, plain);
     }
 
     /// Takes the answers among received bytes. Returns whether they were the last that the client waits

@@ -26,6 +26,10 @@ pub(crate) struct Spec {
     pub(crate) binary: Option<PathBuf>,
     pub(crate) shards: u32,
     pub(crate) nodes: u16,
+    /// Whether clients and nodes speak TLS.
+    pub(crate) tls: bool,
+    /// The cluster's eviction policy.
+    pub(crate) eviction: Option<String>,
     /// What else nodes are told, as variables of their environment.
     pub(crate) settings: Vec<(String, String)>,
 }
@@ -48,6 +52,8 @@ impl FromStr for Spec {
             binary: None,
             shards: 6,
             nodes: 3,
+            tls: false,
+            eviction: None,
             settings: Vec::new(),
         };
         for setting in settings.split(',').filter(|it| !it.is_empty()) {
@@ -60,6 +66,8 @@ impl FromStr for Spec {
                     return Err(format!("{} takes binary=PATH alone", kind.name()));
                 }
                 "shards" => spec.shards = value.parse().map_err(no_number)?,
+                "tls" => spec.tls = value.parse().or(Err("tls is true or false"))?,
+                "eviction" => spec.eviction = Some(value.to_owned()),
                 "nodes" => spec.nodes = value.parse().map_err(no_number)?,
                 _ => {
                     let variable = format!("STEADFAST_{}", key.to_ascii_uppercase());

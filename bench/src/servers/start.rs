@@ -13,7 +13,7 @@ use super::spec::{Kind, Spec};
 use super::{Fleet, Listener, Site, ports};
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
-use crate::target::{Endpoint, Route};
+use crate::target::{Endpoint, Route, read_tls};
 use crate::units;
 use crate::wire::Protocol;
 
@@ -27,6 +27,19 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
         (0..spec.nodes).map(port).collect()
     };
     let (http, peer, redis, cluster) = (at(0), at(1), at(2), at(3));
+    let certs = site.folder(&spec.name).display().to_string();
+    let (ca, mut settings) = (format!("{certs}/ca.pem"), spec.settings.clone());
+    let mut connect = vec!["--endpoint".to_owned(), format!("http://{}", http[0])];
+    if spec.tls {
+        command(&program, &[], &["certs", "127.0.0.1", "--dir", &certs])?;
+        settings.push(("STEADFAST_TLS_CA".to_owned(), ca.clone()));
+        settings.push(("STEADFAST_TLS_CERT".to_owned(), format!("{certs}/127.0.0.1.pem")));
+        connect = vec![format!("--endpoint=https://{}", http[0]), format!("--ca={ca}")];
+    }
+    let tls = spec.tls.then(|| read_tls(Some(Path::new(&ca)), None)).transpose()?;
+    let resolve = |names: &[String]| -> Result<Vec<_>, _> {
+        names.iter().map(|name| Endpoint::new(name, tls.as_ref())).collect()
+    };
     let mut servers = Vec::new();
     for node in 0..usize::from(spec.nodes) {
         let name = format!("{} n{}", spec.name, node + 1);
@@ -39,27 +52,28 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
                 ("STEADFAST_REDIS".to_owned(), redis[node].clone()),
                 ("STEADFAST_REDIS_CLUSTER".to_owned(), cluster[node].clone()),
             ];
-        environment.extend(spec.settings.clone());
+        environment.extend(settings.clone());
         let program = program.clone();
         servers.push(Server::start(Start { name, program, arguments, environment, folder })?);
     }
-    let endpoints = endpoints(&http)?;
+    let endpoints = resolve(&http)?;
     site.until(&mut servers, "the nodes should answer", || {
         endpoints.iter().try_for_each(|node| node.ask("/livez", None, "").map(drop))
     })?;
     let shards = spec.shards.to_string();
     let mut init = vec!["cluster", "init", "--shards", &shards];
     peer.iter().for_each(|peer| init.extend(["--node", peer]));
-    command(&program, &http[0], &init)?;
-    command(&program, &http[0], &["cluster", "wait", "--for", "healthy"])?;
+    init.extend(spec.eviction.iter().flat_map(|policy| ["--eviction", policy]));
+    command(&program, &connect, &init)?;
+    command(&program, &connect, &["cluster", "wait", "--for", "healthy"])?;
     site.until(&mut servers, "all shards should be led by the node that is preferred", || {
         settled(&endpoints[0], spec.shards)
     })?;
     let door = |protocol, route, endpoints| Listener { protocol, route, endpoints };
     let doors = vec![
         door(Protocol::Http, None, endpoints),
-        door(Protocol::Redis, Some(Route::Any), self::endpoints(&redis)?),
-        door(Protocol::Redis, Some(Route::Leader), self::endpoints(&cluster)?),
+        door(Protocol::Redis, Some(Route::Any), resolve(&redis)?),
+        door(Protocol::Redis, Some(Route::Leader), resolve(&cluster)?),
     ];
     Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
 }
@@ -75,10 +89,10 @@ fn settled(node: &Endpoint, shards: u32) -> Result<(), String> {
     if settled == shards as usize { Ok(()) } else { Err(format!("{settled} of {shards} are")) }
 }
 
-/// Has the command line do something at a node.
-fn command(program: &Path, endpoint: &str, words: &[&str]) -> Result<(), BenchError> {
+/// Has the command line do something. `connect`: the flags that lead to the cluster.
+fn command(program: &Path, connect: &[String], words: &[&str]) -> Result<(), BenchError> {
     let mut command = Command::new(program);
-    command.args(words).args(["--quiet", "--endpoint", &format!("http://{endpoint}")]);
+    command.args(words).args(connect);
     for name in NOT_FOR_SERVERS {
         command.env_remove(name);
     }
@@ -197,7 +211,7 @@ fn words(words: &[&str]) -> Vec<OsString> {
 }
 
 fn endpoints(names: &[String]) -> Result<Vec<Endpoint>, BenchError> {
-    names.iter().map(|name| Endpoint::new(name)).collect()
+    names.iter().map(|name| Endpoint::new(name, None)).collect()
 }
 
 /// Finds a program: the one that was named, one beside this, or one that is installed.

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::keys::{DIGITS, Digits};
+use crate::keys::{self, DIGITS, Digits};
 
 pub(crate) mod etcd;
 pub(crate) mod http;
@@ -40,6 +40,8 @@ pub(crate) struct Shape {
     pub(crate) protocol: Protocol,
     pub(crate) value_bytes: usize,
     pub(crate) ttl: Option<Duration>,
+    /// The Redis command that writes in the place of SET, see [`redis::template`]. It must answer with a number.
+    pub(crate) command: Option<&'static [&'static str]>,
     pub(crate) token: Option<Arc<str>>,
     /// How many replicas must have a write, by Redis's WAIT, until it counts as done.
     pub(crate) replicas: u32,
@@ -58,6 +60,8 @@ pub(crate) struct Wire {
     /// What follows a batch that writes, and is answered once. May be empty.
     pub(crate) wait: Vec<u8>,
     replicas: u64,
+    /// Whether writes are another command than SET.
+    has_command: bool,
     value: Value,
 }
 
@@ -151,12 +155,22 @@ impl Wire {
             Protocol::Etcd => etcd::requests(host, token, &value.sent),
             Protocol::Redis => redis::requests(shape.ttl, &value.sent),
         };
+        let put = shape.command.map_or(put, |words| redis::template(words, &value.sent));
         let speaks_redis = shape.protocol == Protocol::Redis;
         let greeting = token.filter(|_| speaks_redis).map(redis::auth).unwrap_or_default();
         let waits = speaks_redis && 0 < shape.replicas;
         let wait = if waits { redis::wait(shape.replicas, shape.timeout) } else { Vec::new() };
         let replicas = u64::from(shape.replicas);
-        Self { protocol: shape.protocol, put, get, greeting, wait, replicas, value }
+        Self {
+            protocol: shape.protocol,
+            put,
+            get,
+            greeting,
+            wait,
+            replicas,
+            has_command: shape.command.is_some(),
+            value,
+        }
     }
 
     /// Appends the request to write or to read a key.
@@ -171,8 +185,10 @@ impl Wire {
         } else {
             request[template.key_at..][..DIGITS].copy_from_slice(digits);
         }
-        if writes {
-            let (head, length) = self.value.head(digits);
+        if writes && template.value_at < request.len() {
+            // To add a member that is there already would be no write.
+            let digits = if self.has_command { keys::digits(rand::random()) } else { *digits };
+            let (head, length) = self.value.head(&digits);
             request[template.value_at..][..length].copy_from_slice(&head[..length]);
         }
     }
@@ -183,7 +199,7 @@ impl Wire {
         let answer = match self.protocol {
             Protocol::Http => http::answer(bytes, asked, is_value),
             Protocol::Etcd => etcd::answer(bytes, asked, is_value),
-            Protocol::Redis => redis::answer(bytes, asked, self.replicas, is_value),
+            Protocol::Redis => redis::answer(bytes, asked, self),
         }?;
         if answer.is_none() && self.value.sent.len() + ANSWER_REST_BYTES_MAX < bytes.len() {
             return Err(Garbage("an answer without end".to_owned()));
@@ -241,7 +257,8 @@ mod tests {
     fn wire(protocol: Protocol, value_bytes: usize) -> Wire {
         let timeout = Duration::from_secs(1);
         let ttl = None;
-        let shape = Shape { protocol, value_bytes, ttl, token: None, replicas: 1, timeout };
+        let shape =
+            Shape { protocol, value_bytes, ttl, command: None, token: None, replicas: 1, timeout };
         Wire::new(&shape, "h:1")
     }
 
@@ -323,6 +340,7 @@ mod tests {
     fn a_time_to_live_and_a_token_go_with_requests() {
         let (ttl, timeout) = (Some(Duration::from_secs(60)), Duration::from_secs(1));
         let shape = |protocol| Shape {
+            command: None,
             protocol,
             value_bytes: 1,
             ttl,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Answer, Asked, Garbage, Template, Verdict, Wrong, http, line_end};
-use crate::keys::{DIGITS, Digits, PREFIX};
+use super::{Answer, Asked, Garbage, Template, Verdict, Wire, Wrong, http, line_end};
+use crate::keys::{DIGITS, PREFIX};
 
 /// How deep lists in lists may go. Those of `CLUSTER SLOTS` have three levels.
 const DEPTH_MAX: u8 = 8;
@@ -58,17 +58,33 @@ pub(super) fn requests(ttl: Option<Duration>, value: &[u8]) -> (Template, Templa
     (template(b"SET", &[&[value][..], words].concat()), template(b"GET", &[]))
 }
 
-/// Reads an answer. `replicas`: how many must have a write.
-pub(super) fn answer(
-    bytes: &[u8],
-    asked: Asked,
-    replicas: u64,
-    is_value: impl Fn(&[u8], &Digits) -> bool,
-) -> Result<Option<Answer>, Garbage> {
+/// Returns a command of these words, with a key for `KEY` and `value` for `VALUE`. Each command has keys of its own, in
+/// the slots of the usual ones.
+pub(super) fn template(words: &[&str], value: &[u8]) -> Template {
+    let key = format!("{}:{{{PREFIX}{}}}", words[0], "0".repeat(DIGITS));
+    let filled = words.iter().map(|word| match *word {
+        "KEY" => key.as_bytes(),
+        "VALUE" => value,
+        word => word.as_bytes(),
+    });
+    let filled: Vec<_> = filled.collect();
+    assert!(words.len() < 10, "so that the count of words has one digit");
+    let end = |name| Some(command(&filled[..=words.iter().position(|it| *it == name)?]).len() - 2);
+    let bytes = command(&filled);
+    let key_at = end("KEY").expect("it names a key") - 1 - DIGITS;
+    Template { key_at, value_at: end("VALUE").map_or(bytes.len(), |end| end - value.len()), bytes }
+}
+
+/// Reads an answer.
+pub(super) fn answer(bytes: &[u8], asked: Asked, wire: &Wire) -> Result<Option<Answer>, Garbage> {
+    let replicas = wire.replicas;
     let Some((reply, length)) = reply(bytes, 0)? else { return Ok(None) };
     let verdict = match (reply, asked) {
         (Reply::Simple(b"OK"), Asked::Write | Asked::Greeting) => Verdict::Right,
-        (Reply::Bulk(Some(value)), Asked::Read(key)) if is_value(value, &key) => Verdict::Right,
+        (Reply::Number(_), Asked::Write) if wire.has_command => Verdict::Right,
+        (Reply::Bulk(Some(value)), Asked::Read(key)) if wire.value.is(value, &key) => {
+            Verdict::Right
+        }
         (Reply::Bulk(Some(value)), Asked::Read(_)) => Verdict::Wrong(http::unexpected(value)),
         (Reply::Bulk(None), Asked::Read(_)) => Verdict::Absent,
         (Reply::Number(have), Asked::Wait) => {

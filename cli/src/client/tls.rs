@@ -75,6 +75,11 @@ impl Tls {
         shown.map(|config| Self { config, curl }).map_err(|error| malformed(path, &error))
     }
 
+    /// Returns the settings, for connections that another client makes.
+    pub fn into_config(self) -> ClientConfig {
+        self.config
+    }
+
     /// Believes nobody, which is enough for `http://`.
     pub(super) fn none() -> Self {
         let config = believing(RootCertStore::empty()).with_no_client_auth();
