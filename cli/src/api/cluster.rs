@@ -40,18 +40,21 @@ pub struct InitAnswer {
     pub founded: bool,
 }
 
-/// The policies that there are, and the short names of three.
-pub const POLICIES: [&str; 11] = [
+/// The policies that there are, and the short names of four.
+pub const POLICIES: [&str; 14] = [
     "noeviction",
     "allkeys-lfu",
     "allkeys-lru",
     "allkeys-random",
+    "allkeys-s3-fifo",
     "volatile-lfu",
     "volatile-lru",
     "volatile-random",
+    "volatile-s3-fifo",
     "volatile-ttl",
     "lfu",
     "lru",
+    "s3-fifo",
     "ttl",
 ];
 

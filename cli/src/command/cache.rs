@@ -38,7 +38,7 @@ Examples:
   steadfast list PREFIX             all of them, by name
 
 Leaders look at all their keys, a few at a time, while they serve as ever. Uses are counted once a node is half full, if keys
-are evicted by use (lfu, lru): see `steadfast cluster eviction`.";
+are evicted by use (lfu, lru, s3-fifo): see `steadfast cluster eviction`.";
 
 /// The commands about the cluster as a cache.
 #[derive(Clone, Debug, clap::Subcommand)]

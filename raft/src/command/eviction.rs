@@ -34,6 +34,10 @@ pub enum Policy {
     AllKeysRandom = 6,
     /// Any with a time to live.
     VolatileRandom = 7,
+    /// New keys that nobody has used, before others. Redis has no such policy.
+    AllKeysS3Fifo = 8,
+    /// The same, of those with a time to live.
+    VolatileS3Fifo = 9,
 }
 
 /// By what it is chosen which keys go.
@@ -43,6 +47,8 @@ pub enum Order {
     Lfu,
     /// How lately they were.
     Lru,
+    /// Whether they were used soon after they were created, and since.
+    S3Fifo,
     /// Chance.
     Random,
     /// When they expire.
@@ -62,20 +68,26 @@ pub enum Scope {
 
 impl Policy {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::NoEviction,
         Self::AllKeysLfu,
         Self::AllKeysLru,
         Self::AllKeysRandom,
+        Self::AllKeysS3Fifo,
         Self::VolatileLfu,
         Self::VolatileLru,
         Self::VolatileRandom,
+        Self::VolatileS3Fifo,
         Self::VolatileTtl,
     ];
 
     /// The short names of some.
-    pub const ALIASES: [(&str, Self); 3] =
-        [("lfu", Self::AllKeysLfu), ("lru", Self::AllKeysLru), ("ttl", Self::VolatileTtl)];
+    pub const ALIASES: [(&str, Self); 4] = [
+        ("lfu", Self::AllKeysLfu),
+        ("lru", Self::AllKeysLru),
+        ("s3-fifo", Self::AllKeysS3Fifo),
+        ("ttl", Self::VolatileTtl),
+    ];
 
     /// Returns its name.
     pub fn name(self) -> &'static str {
@@ -84,9 +96,11 @@ impl Policy {
             Self::AllKeysLfu => "allkeys-lfu",
             Self::AllKeysLru => "allkeys-lru",
             Self::AllKeysRandom => "allkeys-random",
+            Self::AllKeysS3Fifo => "allkeys-s3-fifo",
             Self::VolatileLfu => "volatile-lfu",
             Self::VolatileLru => "volatile-lru",
             Self::VolatileRandom => "volatile-random",
+            Self::VolatileS3Fifo => "volatile-s3-fifo",
             Self::VolatileTtl => "volatile-ttl",
         }
     }
@@ -98,13 +112,17 @@ impl Policy {
             Self::AllKeysLfu | Self::VolatileLfu => Some(Order::Lfu),
             Self::AllKeysLru | Self::VolatileLru => Some(Order::Lru),
             Self::AllKeysRandom | Self::VolatileRandom => Some(Order::Random),
+            Self::AllKeysS3Fifo | Self::VolatileS3Fifo => Some(Order::S3Fifo),
             Self::VolatileTtl => Some(Order::Ttl),
         }
     }
 
     /// Whether keys without a time to live may go, too.
     pub fn takes_all(self) -> bool {
-        matches!(self, Self::AllKeysLfu | Self::AllKeysLru | Self::AllKeysRandom)
+        matches!(
+            self,
+            Self::AllKeysLfu | Self::AllKeysLru | Self::AllKeysRandom | Self::AllKeysS3Fifo
+        )
     }
 
     /// Returns which keys it may evict.
@@ -118,7 +136,7 @@ impl Policy {
 
     /// Whether it goes by how keys are used.
     pub fn counts_uses(self) -> bool {
-        matches!(self.order(), Some(Order::Lfu | Order::Lru))
+        matches!(self.order(), Some(Order::Lfu | Order::Lru | Order::S3Fifo))
     }
 
     /// Returns the policy with this number.

@@ -1,12 +1,14 @@
 //! The state as a stream of bytes: what snapshots hold, and what replicas are compared by.
 //!
 //! ```text
-//!   header    version u8 = 3 to 6 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
-//!             since version 5: | next page u32 | uses counted u64 | pages u32
-//!             for each namespace: | evicted u64 | next page u32 | uses counted u64 | pages u32
+//!   header    version u8 = 3 to 7 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
+//!             since version 5: | uses
+//!             for each namespace: | evicted u64 | uses
+//!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
+//!   sketch    next page u32 | ticks u64 | pages u32
 //!   each key, ascending
 //!             revision u64 | option deadline u64 | key | type u8, since version 4 | value
-//!   each page of the uses, since version 5; then those of each namespace
+//!   for the uses of the shard, then those of each namespace: pages of counts | pages of ghosts | queued keys
 //!   value     of a string its bytes; of a collection items u64 | item ...
 //!
 //!   slots, option, key: as in entries; type: see [`Form`]; item: see [`Collection::put_item`]
@@ -15,7 +17,7 @@
 //!
 //! Version 4 is written where something needs it: a map that says which release every node runs, or a
 //! collection, which no log has before; version 5 where keys are evicted, or a policy says so; version 6 where
-//! there have been users, functions or namespaces. Earlier versions are still read:
+//! there have been users, functions or namespaces; version 7 for the queues of S3-FIFO. Earlier versions are still read:
 //! version 1 had no map, and that of version 2 had nodes that never came or went.
 //!
 //! Nothing else is in the stream, for nothing else is independent: the index of deadlines and the
@@ -27,7 +29,6 @@
 //! no more than a chunk is in memory beside itself.
 
 use std::sync::Arc;
-use std::vec;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
@@ -43,14 +44,17 @@ use crate::command::eviction::Policy;
 use crate::data::collection::{Collection, Form, Kind};
 use crate::data::keyspace::Keyspace;
 use crate::data::keyspace::namespaces::Activity;
-use crate::data::keyspace::uses::{PAGE_BYTES, Page, Uses};
+use crate::data::keyspace::sketch::{PAGE_BYTES, Page, Sketch};
+use crate::data::keyspace::uses::Uses;
 use crate::data::stored::Stored;
 use crate::data::{sequence, tree};
 use crate::limits::CHUNK_BYTES;
 use crate::types::{Epoch, Key, LogTime, Release, Revision};
 
 /// The latest version.
-const CONTENT_VERSION: u8 = 6;
+const CONTENT_VERSION: u8 = 7;
+/// The version before S3-FIFO.
+const CONTENT_VERSION_SETTINGS: u8 = 6;
 /// The version before users.
 const CONTENT_VERSION_EVICTING: u8 = 5;
 /// The version before eviction.
@@ -71,9 +75,13 @@ impl State {
             self.meta.libraries().version,
             self.meta.namespaces().version,
         ];
-        let version = if settings != [0; 3] {
+        let all_uses =
+            [uses].into_iter().chain(self.namespaces().activity().iter().map(|it| &it.uses));
+        let version = if all_uses.clone().any(Uses::has_queues) {
             CONTENT_VERSION
-        } else if self.meta.eviction() != Policy::NoEviction || !uses.pages().is_empty() {
+        } else if settings != [0; 3] {
+            CONTENT_VERSION_SETTINGS
+        } else if self.meta.eviction() != Policy::NoEviction || !uses.counts.pages().is_empty() {
             CONTENT_VERSION_EVICTING
         } else if is_first {
             CONTENT_VERSION_FIRST
@@ -88,20 +96,18 @@ impl State {
         self.meta.put(&mut buffer, version);
         buffer.put_u64(self.keys());
         if CONTENT_VERSION_EVICTING <= version {
-            put_uses(&mut buffer, uses);
+            put_uses(&mut buffer, uses, version);
         }
-        let mut pages = Vec::from_iter(uses.pages());
         for Activity { evicted, uses } in self.namespaces().activity() {
             buffer.put_u64(*evicted);
-            put_uses(&mut buffer, uses);
-            pages.extend(uses.pages());
+            put_uses(&mut buffer, uses, version);
         }
         Chunks {
             buffer,
             version,
             keys: self.keyspace.iter(),
             items: None,
-            pages: pages.into_iter(),
+            uses: all_uses.flat_map(parts),
         }
     }
 
@@ -114,17 +120,28 @@ impl State {
 }
 
 /// The chunks of a state's content stream.
-struct Chunks<'a> {
+struct Chunks<'a, U> {
     /// What the next chunk begins with. At most a chunk and one key with its value, or one item.
     buffer: BytesMut,
     version: u8,
     keys: tree::Iter<'a>,
     /// What is left of a collection.
     items: Option<(&'a Collection, sequence::Iter<'a>)>,
-    pages: vec::IntoIter<&'a Arc<Page>>,
+    uses: U,
 }
 
-impl Iterator for Chunks<'_> {
+/// A part of the uses that comes behind the keys.
+enum Part<'a> {
+    Page(&'a Page),
+    Queued(&'a [u8]),
+}
+
+fn parts(uses: &Uses) -> impl Iterator<Item = Part<'_>> {
+    let pages = uses.counts.pages().iter().chain(uses.ghosts.pages());
+    pages.map(|page| Part::Page(page)).chain(uses.small.iter().map(|key| Part::Queued(key.bytes())))
+}
+
+impl<'a, U: Iterator<Item = Part<'a>>> Iterator for Chunks<'a, U> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
@@ -137,8 +154,11 @@ impl Iterator for Chunks<'_> {
                 continue;
             }
             let Some(stored) = self.keys.next() else {
-                let Some(page) = self.pages.next() else { break };
-                self.buffer.put_slice(&page[..]);
+                match self.uses.next() {
+                    Some(Part::Page(page)) => self.buffer.put_slice(page),
+                    Some(Part::Queued(key)) => put_key_bytes(&mut self.buffer, key),
+                    None => break,
+                }
                 continue;
             };
             self.buffer.put_u64(stored.revision().0);
@@ -175,10 +195,40 @@ pub struct Loader {
     open: Option<Open>,
     /// How many keys are still to come. `None` before the header.
     keys_left: Option<u64>,
-    /// What has come of how often keys are used, and how many of its pages are still to come.
-    uses: (Uses, u32),
+    /// What has come of how often keys are used, and what is still to come.
+    uses: (Uses, Left),
     /// The same for each namespace.
-    activity: Vec<(Activity, u32)>,
+    activity: Vec<(Activity, Left)>,
+}
+
+/// The parts of some uses that are still to come.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Left {
+    count_pages: u32,
+    ghost_pages: u32,
+    queued_keys: u64,
+}
+
+impl Left {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Takes the next of them off the front of `input`.
+    fn take(&mut self, uses: &mut Uses, input: &mut &[u8]) -> Result<(), DecodeError> {
+        let sketches =
+            [(&mut uses.counts, &mut self.count_pages), (&mut uses.ghosts, &mut self.ghost_pages)];
+        if let Some((sketch, left)) = sketches.into_iter().find(|(_, left)| 0 < **left) {
+            let mut page = [0; PAGE_BYTES];
+            input.try_copy_to_slice(&mut page)?;
+            sketch.add_page(page);
+            *left -= 1;
+        } else {
+            uses.small.push(get_key(input)?.as_bytes());
+            self.queued_keys -= 1;
+        }
+        Ok(())
+    }
 }
 
 /// A collection that has come in part.
@@ -236,7 +286,9 @@ impl Loader {
     /// Returns the state, if the stream was complete.
     pub fn finish(self) -> Result<State, LoadError> {
         match (self.open, self.keys_left, self.uses) {
-            (None, Some(0), (uses, 0)) if self.activity.iter().all(|(_, left)| *left == 0) => {
+            (None, Some(0), (uses, left))
+                if left.is_empty() && self.activity.iter().all(|(_, left)| left.is_empty()) =>
+            {
                 let mut state = self.state;
                 state.keyspace.set_uses(uses);
                 state.keyspace.set_activity(self.activity.into_iter().map(|(it, _)| it).collect());
@@ -259,11 +311,12 @@ impl Loader {
             (None, None) => {
                 let (version, state, keys) = get_header(&mut input)?;
                 if CONTENT_VERSION_EVICTING <= version {
-                    self.uses = get_uses(&mut input)?;
+                    self.uses = get_uses(&mut input, version)?;
                 }
                 let namespaces = state.meta.namespaces().list().iter();
-                self.activity =
-                    namespaces.map(|_| get_activity(&mut input)).collect::<Result<_, _>>()?;
+                self.activity = namespaces
+                    .map(|_| get_activity(&mut input, version))
+                    .collect::<Result<_, _>>()?;
                 (self.version, self.state) = (version, state);
                 self.keys_left = Some(keys);
             }
@@ -272,11 +325,8 @@ impl Loader {
                 let mut all =
                     [(&mut self.uses.0, &mut self.uses.1)].into_iter().chain(of_namespaces);
                 let trailing = DecodeError::Trailing { bytes: input.len() };
-                let (uses, left) = all.find(|(_, left)| 0 < **left).ok_or(trailing)?;
-                let mut page = [0; PAGE_BYTES];
-                input.try_copy_to_slice(&mut page).map_err(DecodeError::from)?;
-                uses.add_page(page);
-                *left -= 1;
+                let (uses, left) = all.find(|(_, left)| !left.is_empty()).ok_or(trailing)?;
+                left.take(uses, &mut input)?;
             }
             (None, Some(left)) => {
                 let head = get_head(&mut input)?;
@@ -347,29 +397,48 @@ fn get_header(input: &mut &[u8]) -> Result<(u8, State, u64), DecodeError> {
     Ok((version, state, input.try_get_u64()?))
 }
 
-/// Appends what comes before the pages of the uses.
-fn put_uses(out: &mut BytesMut, uses: &Uses) {
-    let (next, counted) = uses.aging();
+/// Appends the header of the uses.
+fn put_uses(out: &mut BytesMut, uses: &Uses, version: u8) {
+    put_sketch(out, &uses.counts);
+    if CONTENT_VERSION_SETTINGS < version {
+        put_sketch(out, &uses.ghosts);
+        out.put_u64(uses.small.len() as u64);
+    }
+}
+
+fn put_sketch(out: &mut BytesMut, sketch: &Sketch) {
+    let (next, ticks) = sketch.aging();
     out.put_u32(next);
-    out.put_u64(counted);
-    out.put_u32(u32::try_from(uses.pages().len()).expect("memory holds fewer"));
+    out.put_u64(ticks);
+    out.put_u32(u32::try_from(sketch.pages().len()).expect("memory holds fewer"));
 }
 
-/// Takes the header of a namespace off the front of `input`, and returns how many pages it has.
-fn get_activity(input: &mut &[u8]) -> Result<(Activity, u32), DecodeError> {
+/// Takes the header of a namespace off the front of `input`.
+fn get_activity(input: &mut &[u8], version: u8) -> Result<(Activity, Left), DecodeError> {
     let evicted = input.try_get_u64()?;
-    let (uses, pages) = get_uses(input)?;
-    Ok((Activity { evicted, uses }, pages))
+    let (uses, left) = get_uses(input, version)?;
+    Ok((Activity { evicted, uses }, left))
 }
 
-/// Takes off the front of `input` what comes before the pages of the uses, and returns how many come.
-fn get_uses(input: &mut &[u8]) -> Result<(Uses, u32), DecodeError> {
-    let (next, counted) = (input.try_get_u32()?, input.try_get_u64()?);
+/// Takes the header of the uses off the front of `input`.
+fn get_uses(input: &mut &[u8], version: u8) -> Result<(Uses, Left), DecodeError> {
+    let (mut uses, mut left) = (Uses::default(), Left::default());
+    (uses.counts, left.count_pages) = get_sketch(input)?;
+    if CONTENT_VERSION_SETTINGS < version {
+        (uses.ghosts, left.ghost_pages) = get_sketch(input)?;
+        left.queued_keys = input.try_get_u64()?;
+    }
+    Ok((uses, left))
+}
+
+/// Takes the header of a sketch off the front of `input`, and returns how many pages come.
+fn get_sketch(input: &mut &[u8]) -> Result<(Sketch, u32), DecodeError> {
+    let (next, ticks) = (input.try_get_u32()?, input.try_get_u64()?);
     let pages = input.try_get_u32()?;
     // None, or as many as a hash has places for.
     let is_right = pages == 0 || pages.is_power_of_two() && pages <= 1 << 19;
     if is_right && next < pages.max(1) {
-        Ok((Uses::new(next, counted), pages))
+        Ok((Sketch::new(next, ticks), pages))
     } else {
         Err(DecodeError::OutOfBounds { what: "number of pages" })
     }

@@ -78,7 +78,7 @@ Shows which keys go when the data reaches memory_max, or changes that, for the w
 
 Examples:
   steadfast cluster eviction                    what is in force
-  steadfast cluster eviction allkeys-lfu        those that are used least: best for most caches
+  steadfast cluster eviction s3-fifo            new keys that nobody reads: best for most caches
   steadfast cluster eviction noeviction         none: writes that grow the data are refused
 
 Of lfu those go that are used least, of lru those that were not used for longest, of random any, and of ttl the next

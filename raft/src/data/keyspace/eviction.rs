@@ -5,6 +5,7 @@
 //!                      |- lfu      those used least, and of these the newest. What was written of late is spared: most
 //!                      |           is used soon after, if ever
 //!                      '- lru      those not used for longest, and of these the oldest
+//!   s3-fifo            unused keys of the small queue, see [`super::uses`]; then as lru, by its own counts
 //!   ttl                the next to expire
 //! ```
 //!
@@ -17,8 +18,10 @@
 //! Namespaces over their quota evict first, each among its own keys. Where namespaces narrow the choice, places are drawn
 //! among the keys that may go, however few they are, and `ttl` takes the next to expire of those drawn.
 
+use std::sync::Arc;
+
 use super::event::Effect;
-use super::uses::hash;
+use super::uses::{Uses, hash};
 use super::{Changes, Keyspace, counted_bytes};
 use crate::command::eviction::{Eviction, Order, Policy, Scope};
 use crate::data::given::Chance;
@@ -37,6 +40,11 @@ const GOING_MAX: usize = 8;
 const SPARED_PART: u64 = 10;
 /// Draws in a row without a key that may go after which there is taken to be none.
 const DRAWS_IN_VAIN_MAX: u32 = 8;
+/// Fewest keys that the counts of a shard age for.
+const AGING_KEYS_MIN: u64 = 1_024;
+/// The small queue of S3-FIFO is evicted from while it has more than one key in so many. While there is room it may
+/// have twice as many, for values differ in size.
+const SMALL_PART: usize = 50;
 
 /// Where to make room, and how much.
 struct Goal {
@@ -53,10 +61,17 @@ impl Keyspace {
     pub fn make_room(&mut self, eviction: &Eviction, before: Revision, changes: &mut Changes) {
         let Eviction { policy, bytes_max, keys_max, .. } = *eviction;
         if let Some(order) = policy.order().filter(|_| policy.counts_uses()) {
-            let written = changes.keys.iter().map(|key| hash(key.as_bytes()));
-            self.uses.add(order, eviction.reads.iter().copied().chain(written), self.stored.len());
+            let reads = eviction.reads.iter().copied();
+            let (uses, keys) = self.uses_mut(None);
+            if order == Order::S3Fifo {
+                uses.add(order, reads, keys, AGING_KEYS_MIN);
+                changes.events.iter().for_each(|event| uses.note_write(event, keys));
+            } else {
+                let written = changes.keys.iter().map(|key| hash(key.as_bytes()));
+                uses.add(order, reads.chain(written), keys, AGING_KEYS_MIN);
+            }
         }
-        self.namespaces.count_uses(&eviction.namespace_reads, &changes.keys);
+        self.namespaces.count_uses(&eviction.namespace_reads, changes);
         let over_quota: Vec<_> = self.namespaces.over_quota().collect();
         for index in &over_quota {
             let namespace = &self.namespaces.settings().list()[*index];
@@ -69,6 +84,20 @@ impl Keyspace {
             self.shrink(&goal, before, changes);
         }
         self.shrink(&Goal { namespace: None, policy, bytes_max, keys_max }, before, changes);
+        for namespace in (0..self.namespaces.activity().len()).map(Some).chain([None]) {
+            // There is room for these, so they join the main part.
+            let (uses, keys) = self.uses_mut(namespace);
+            uses.small.remove(0..uses.small.len().saturating_sub(2 * keys / SMALL_PART));
+        }
+    }
+
+    /// Returns the uses of a namespace, or of the whole shard, and how many keys that has.
+    fn uses_mut(&mut self, namespace: Option<usize>) -> (&mut Uses, usize) {
+        let Some(index) = namespace else {
+            return (Arc::make_mut(&mut self.uses), self.stored.len());
+        };
+        let keys = self.namespaces.usage(index).keys;
+        (self.namespaces.uses_mut(index), keys)
     }
 
     /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
@@ -91,6 +120,13 @@ impl Keyspace {
         let revision = Revision(self.applied.0 + 1);
         let evicted = if order == Order::Ttl && !self.is_narrowed(goal) {
             self.evict_next_to_expire(goal, before, changes)
+        } else if order == Order::S3Fifo {
+            let small = self.evict_unused_new(goal, before, changes);
+            let rest = Goal { keys_max: goal.keys_max - small, ..*goal };
+            let main = self.evict_drawn(&rest, before, changes);
+            let (uses, keys) = self.uses_mut(goal.namespace);
+            uses.age_main(main, keys);
+            u64::from(small) + main
         } else {
             self.evict_drawn(goal, before, changes)
         };
@@ -136,6 +172,44 @@ impl Keyspace {
         }
         going.iter().for_each(|stored| self.evict(stored, changes));
         going.len() as u64
+    }
+
+    /// Takes keys off the small queue of S3-FIFO, and evicts those that nobody has used.
+    fn evict_unused_new(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) -> u32 {
+        let (uses, keys) = self.uses_mut(goal.namespace);
+        let small = uses.small.clone();
+        let due = small.len().saturating_sub(keys / SMALL_PART).min(goal.keys_max as usize);
+        let (mut taken, mut evicted) = (0, 0);
+        for key in small.range(0..due) {
+            if !self.is_over(goal) {
+                break;
+            }
+            taken += 1;
+            let hash = hash(key.bytes());
+            if self.uses_mut(goal.namespace).0.of(hash) == 0
+                && let Some(stored) = self.stored.get(key.bytes()).cloned()
+                && stored.revision() <= before
+                && self.may_evict(goal, &stored)
+            {
+                self.evict(&stored, changes);
+                self.uses_mut(goal.namespace).0.add_ghost(hash, keys);
+                evicted += 1;
+            }
+        }
+        // Or the queue would be copied to be changed.
+        drop(small);
+        self.uses_mut(goal.namespace).0.small.remove(0..taken);
+        evicted
+    }
+
+    /// Whether the policies of the goal and of the key's own namespace both let it go. A namespace may have got another
+    /// prefix since the key was queued.
+    fn may_evict(&self, goal: &Goal, stored: &Stored) -> bool {
+        let settings = self.namespaces.settings();
+        let index = settings.search(stored.key()).ok();
+        let own = index.and_then(|index| settings.list()[index].policy).unwrap_or(goal.policy);
+        (goal.namespace.is_none() || goal.namespace == index)
+            && stored.is_in(own.scope().min(goal.policy.scope()))
     }
 
     fn evict_drawn(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) -> u64 {
@@ -231,14 +305,14 @@ impl Keyspace {
             Some(index) => {
                 (&self.namespaces.activity()[index].uses, self.namespaces.usage(index).keys)
             }
-            None => (&self.uses, self.stored.len()),
+            None => (&*self.uses, self.stored.len()),
         };
         match goal.policy.order() {
             Some(Order::Lfu) => {
                 let spared = self.applied.0.saturating_sub(keys as u64 / SPARED_PART);
                 (spared < revision, uses.of(hash).into(), u64::MAX - revision)
             }
-            Some(Order::Lru) => (false, uses.of(hash).into(), revision),
+            Some(Order::Lru | Order::S3Fifo) => (false, uses.of(hash).into(), revision),
             Some(Order::Ttl) => (false, stored.deadline().map_or(u64::MAX, |it| it.0), 0),
             Some(Order::Random) | None => (false, Chance::new(seed ^ u64::from(hash)).draw(), 0),
         }

@@ -32,6 +32,7 @@ pub mod event;
 mod eviction;
 pub mod namespaces;
 pub mod quota;
+pub mod sketch;
 pub mod uses;
 
 use event::{Effect, Event, FIELD_EXPIRY};
@@ -85,7 +86,7 @@ pub struct Keyspace {
     now: LogTime,
     applied: Revision,
     /// How often keys are used. Empty where no policy asks for it.
-    uses: Uses,
+    uses: Arc<Uses>,
     namespaces: namespaces::ShardNamespaces,
 }
 
@@ -137,7 +138,7 @@ impl Keyspace {
 
     /// Puts these counts in the place of its own, as a snapshot has them.
     pub fn set_uses(&mut self, uses: Uses) {
-        self.uses = uses;
+        self.uses = uses.into();
     }
 
     /// Whether any key holds something else than plain bytes.

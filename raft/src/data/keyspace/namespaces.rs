@@ -12,8 +12,8 @@
 use std::sync::Arc;
 
 use super::uses::{Uses, hash};
-use super::{Edit, Keyspace};
-use crate::command::eviction::{Policy, Scope};
+use super::{Changes, Edit, Keyspace};
+use crate::command::eviction::{Order, Policy, Scope};
 use crate::command::namespace::{Namespace, Namespaces};
 use crate::data::collection::Content;
 use crate::data::stored::Stored;
@@ -112,11 +112,32 @@ impl ShardNamespaces {
         }
     }
 
+    /// Whether the namespace at `index` evicts by S3-FIFO.
+    pub(super) fn is_fifo(&self, index: usize) -> bool {
+        self.settings.list()[index].quota_policy().order() == Some(Order::S3Fifo)
+    }
+
+    pub(super) fn uses_mut(&mut self, index: usize) -> &mut Uses {
+        &mut self.activity[index].uses
+    }
+
     /// Counts the reads that an entry reports, and its writes.
-    pub(super) fn count_uses(&mut self, reads: &[(u8, u32)], written: &[Key]) {
+    pub(super) fn count_uses(&mut self, reads: &[(u8, u32)], changes: &Changes) {
+        if self.is_empty() {
+            return;
+        }
+        for event in &changes.events {
+            let index = self.settings.search(event.key.as_bytes()).ok();
+            if let Some(index) = index.filter(|it| self.is_fifo(*it) && self.counts_uses(*it)) {
+                let keys = self.usage(index).keys;
+                self.activity[index].uses.note_write(event, keys);
+            }
+        }
         let reads = reads.iter().map(|(index, hash)| (usize::from(*index), *hash));
-        let writes = written.iter().filter_map(|key| {
-            Some((self.settings.search(key.as_bytes()).ok()?, hash(key.as_bytes())))
+        let writes = changes.keys.iter().filter_map(|key| {
+            let index =
+                self.settings.search(key.as_bytes()).ok().filter(|it| !self.is_fifo(*it))?;
+            Some((index, hash(key.as_bytes())))
         });
         let mut uses: Vec<_> =
             reads.chain(writes).filter(|(index, _)| self.counts_uses(*index)).collect();
@@ -125,7 +146,7 @@ impl ShardNamespaces {
             let index = group[0].0;
             let order = self.settings.list()[index].quota_policy().order().expect("it counts uses");
             let (hashes, keys) = (group.iter().map(|(_, hash)| *hash), self.usage(index).keys);
-            self.activity[index].uses.add_aging_for(order, hashes, keys, AGING_KEYS_MIN);
+            self.activity[index].uses.add(order, hashes, keys, AGING_KEYS_MIN);
         }
     }
 

@@ -1,48 +1,51 @@
-//! How often keys are used, or how lately: what [`super::eviction`] goes by.
+//! How keys are used: what [`super::eviction`] goes by. Replicas must agree on it, so it is a part of the state.
 //!
 //! ```text
-//!   hash of a key --> two of the counters, 0..=15 --> the lower one: its own, or a little more
-//!
-//!              a use         now and then, page by page
-//!   lfu        one more      half as many
-//!   lru        15            one fewer
+//!              a use        counts decay
+//!   lfu        one more     by half, as keys are used
+//!   lru        15           by one, as keys are used
+//!   s3-fifo    one more     by half, as keys leave the main part
 //! ```
 //!
-//! It is the sketch of [TinyLFU](https://arxiv.org/abs/1512.00727). Keys share counters, so it takes some four
-//! bytes for each key that is stored, and also knows those that went. It is a part of the state and of its snapshots, for
-//! replicas must agree on it; clones share its pages until one of them changes.
-
-use std::sync::Arc;
+//! [S3-FIFO](https://doi.org/10.1145/3600006.3613147) has three queues:
+//!
+//! ```text
+//!   new key --> small queue --> used meanwhile? -- yes --> main part
+//!      |                             no: evicted, a ghost     ^
+//!      '--- it is a ghost ------------------------------------'
+//! ```
+//!
+//! Only the small one is a list of keys here. The main part is all other keys, and is sampled; ghosts are in a sketch.
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::event::{Effect, Event};
+use super::sketch::{COUNT_MAX, Decay, Sketch};
 use crate::command::eviction::Order;
+use crate::data::sequence::Sequence;
 
-/// Bytes of a page. Each has two counters.
-pub const PAGE_BYTES: usize = 4_096;
 /// Counters for each key that is stored.
 const COUNTERS_PER_KEY: usize = 8;
-/// Highest count.
-const COUNT_MAX: u8 = 15;
-/// Uses for each key that is stored after which all counts are halved.
+/// The same for S3-FIFO, which must tell one use from none.
+const FIFO_COUNTERS_PER_KEY: usize = 24;
+/// LFU: uses for each key that is stored after which all counts are halved.
 const HALVED_AFTER: u64 = 16;
-/// Times that all counts are lowered while each key that is stored is used once.
+/// LRU: times that all counts are lowered while each key that is stored is used once.
 const LOWERED_TIMES: u64 = 2;
-/// Fewest keys that it is made for.
-const KEYS_MIN: u64 = 1_024;
+/// S3-FIFO: times that a sketch decays while as many keys are evicted as are stored.
+const FIFO_DECAYS: u64 = 4;
+/// Decays after which a ghost is forgotten.
+const GHOST_DECAYS: u8 = 3;
 
-/// A part of the counters.
-pub type Page = [u8; PAGE_BYTES];
-
-/// How often keys are used, or how lately.
+/// How the keys of a shard, or of a namespace, are used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Uses {
-    /// As many as a power of two, or none.
-    pages: Arc<Vec<Arc<Page>>>,
-    /// The page that ages next.
-    next: u32,
-    /// Uses since one did.
-    counted: u64,
+    /// How often, or how lately.
+    pub counts: Sketch,
+    /// S3-FIFO: keys that were evicted from the small queue of late.
+    pub ghosts: Sketch,
+    /// S3-FIFO: the newest keys, oldest first. Some may be gone.
+    pub small: Sequence,
 }
 
 /// Returns what a key is known by here.
@@ -52,108 +55,63 @@ pub fn hash(key: &[u8]) -> u32 {
 }
 
 impl Uses {
-    /// Returns one without pages: [`Uses::add_page`] adds them.
-    pub fn new(next: u32, counted: u64) -> Self {
-        Self { pages: Arc::default(), next, counted }
-    }
-
-    /// Adds a page that [`Uses::pages`] returned.
-    pub fn add_page(&mut self, page: Page) {
-        Arc::make_mut(&mut self.pages).push(Arc::new(page));
-    }
-
-    /// Returns its pages.
-    pub fn pages(&self) -> &[Arc<Page>] {
-        &self.pages
-    }
-
-    /// Returns which page ages next, and how many uses were counted since one did.
-    pub fn aging(&self) -> (u32, u64) {
-        (self.next, self.counted)
-    }
-
     /// Returns how often the key with this hash was used of late, or how lately.
     pub fn of(&self, hash: u32) -> u8 {
-        if self.pages.is_empty() {
-            return 0;
-        }
-        let [first, second] = self.places(hash);
-        self.count(first).min(self.count(second))
+        self.counts.of(hash)
     }
 
-    /// Counts a use of each of these keys, where so many are stored.
-    pub fn add(&mut self, order: Order, hashes: impl Iterator<Item = u32>, keys: usize) {
-        self.add_aging_for(order, hashes, keys, KEYS_MIN);
+    /// Whether it has anything that only S3-FIFO needs.
+    pub fn has_queues(&self) -> bool {
+        !self.small.is_empty() || !self.ghosts.pages().is_empty()
     }
 
-    /// Does the same, and ages the counts as if at least `keys_min` keys were stored.
-    pub fn add_aging_for(
+    /// Counts a use of each of these keys, where `keys` are stored. Counts age as if there were at least `keys_min`.
+    pub fn add(
         &mut self,
         order: Order,
         hashes: impl Iterator<Item = u32>,
         keys: usize,
         keys_min: u64,
     ) {
-        while self.pages.len() * 2 * PAGE_BYTES < keys * COUNTERS_PER_KEY || self.pages.is_empty() {
-            self.widen();
+        let is_fifo = order == Order::S3Fifo;
+        if !is_fifo && self.has_queues() {
+            (self.ghosts, self.small) = Default::default();
         }
+        self.counts.reserve(keys * if is_fifo { FIFO_COUNTERS_PER_KEY } else { COUNTERS_PER_KEY });
+        let mut uses = 0;
         for hash in hashes {
-            let before = self.of(hash);
-            let count = if order == Order::Lru { COUNT_MAX } else { COUNT_MAX.min(before + 1) };
-            for place in self.places(hash) {
-                if self.count(place) < count {
-                    self.set(place, count);
-                }
-            }
-            self.counted += 1;
+            let count = if order == Order::Lru { COUNT_MAX } else { self.of(hash) + 1 };
+            self.counts.raise(hash, count);
+            uses += 1;
         }
-        let (keys, pages) = (keys_min.max(keys as u64), self.pages.len() as u64);
-        let all = if order == Order::Lru { keys / LOWERED_TIMES } else { keys * HALVED_AFTER };
-        let each = (all / pages).max(1);
-        let due = (self.counted / each).min(pages);
-        self.counted %= each;
-        (0..due).for_each(|_| self.age(order));
-    }
-
-    /// Makes room for twice as many counters. Each key finds the counts that it had.
-    fn widen(&mut self) {
-        let pages = Arc::make_mut(&mut self.pages);
-        match pages.len() {
-            0 => pages.push(Arc::new([0; PAGE_BYTES])),
-            _ => pages.extend_from_within(..),
+        let keys = keys_min.max(keys as u64);
+        match order {
+            Order::Lfu => self.counts.age(uses, keys * HALVED_AFTER, Decay::Halve),
+            Order::Lru => self.counts.age(uses, keys / LOWERED_TIMES, Decay::Decrement),
+            Order::S3Fifo | Order::Random | Order::Ttl => {}
         }
     }
 
-    /// Has the next page forget a part of what it knows: what was long ago counts less.
-    fn age(&mut self, order: Order) {
-        let pages = Arc::make_mut(&mut self.pages);
-        let page = Arc::make_mut(&mut pages[self.next as usize]);
-        let lowered = |pair: u8| {
-            let (low, high) = (pair & COUNT_MAX, pair >> 4);
-            low.saturating_sub(1) | high.saturating_sub(1) << 4
-        };
-        for pair in page {
-            *pair = if order == Order::Lru { lowered(*pair) } else { *pair >> 1 & 0x77 };
+    /// S3-FIFO: a new key joins the small queue, unless it is a ghost. To write one that exists is to use it.
+    pub(super) fn note_write(&mut self, event: &Event, keys: usize) {
+        let Effect::Put { created, .. } = event.effect else { return };
+        let hash = hash(event.key.as_bytes());
+        if !created {
+            self.add(Order::S3Fifo, [hash].into_iter(), keys, 0);
+        } else if self.ghosts.of(hash) == 0 {
+            self.small.push(event.key.as_bytes());
         }
-        self.next = (self.next + 1) % u32::try_from(pages.len()).expect("a hash has fewer places");
     }
 
-    /// Returns where the two counters of a key are.
-    fn places(&self, hash: u32) -> [usize; 2] {
-        let mask = self.pages.len() * 2 * PAGE_BYTES - 1;
-        let other = (hash ^ hash >> 15).wrapping_mul(0x9e37_79b1);
-        [hash, other ^ other >> 16].map(|place| place as usize & mask)
+    /// S3-FIFO: a key was evicted from the small queue.
+    pub(super) fn add_ghost(&mut self, hash: u32, keys: usize) {
+        self.ghosts.reserve(keys * FIFO_COUNTERS_PER_KEY);
+        self.ghosts.raise(hash, GHOST_DECAYS);
+        self.ghosts.age(1, keys as u64 / FIFO_DECAYS, Decay::Decrement);
     }
 
-    fn count(&self, place: usize) -> u8 {
-        let pair = self.pages[place / (2 * PAGE_BYTES)][place / 2 % PAGE_BYTES];
-        if place.is_multiple_of(2) { pair & COUNT_MAX } else { pair >> 4 }
-    }
-
-    fn set(&mut self, place: usize, count: u8) {
-        let page = &mut Arc::make_mut(&mut self.pages)[place / (2 * PAGE_BYTES)];
-        let pair = &mut Arc::make_mut(page)[place / 2 % PAGE_BYTES];
-        let other = if place.is_multiple_of(2) { *pair & !COUNT_MAX } else { *pair & COUNT_MAX };
-        *pair = other | if place.is_multiple_of(2) { count } else { count << 4 };
+    /// S3-FIFO: so many keys were evicted from the main part.
+    pub(super) fn age_main(&mut self, evicted: u64, keys: usize) {
+        self.counts.age(evicted, keys as u64 / FIFO_DECAYS, Decay::Halve);
     }
 }

@@ -10,7 +10,8 @@ use crate::command::membership::{Decision, Request};
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::command::{Command, Condition, Entry};
 use crate::data::Operation;
-use crate::data::keyspace::uses::{PAGE_BYTES, hash};
+use crate::data::keyspace::sketch::PAGE_BYTES;
+use crate::data::keyspace::uses::{Uses, hash};
 use crate::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
 use crate::state::State;
 use crate::state::content::{LoadError, Loader};
@@ -250,6 +251,24 @@ fn content_v5_has_uses() {
 }
 
 #[test]
+fn content_v7_has_the_queues_of_s3_fifo() {
+    let (mut state, mut uses) = (small(), Uses::default());
+    uses.ghosts.add_page([3; PAGE_BYTES]);
+    uses.small.push(b"ab");
+    state.keyspace.set_uses(uses);
+    let counts = "00000000 0000000000000000 00000000";
+    let (ghosts, queued) = ("00000000 0000000000000000 00000001", "0000000000000001");
+    let ab = "0000000000000003 00 0002 6162 00 00000003 78797a";
+    let b = "0000000000000001 01 0000000000000011 0001 62 00 00000001 32";
+    let page = "03".repeat(PAGE_BYTES);
+    let golden = unhex(&format!("{counts} {ghosts} {queued} {ab} {b} {page} 0002 6162"));
+    let stream = stream(&state);
+    assert!(stream[0] == 7 && stream.ends_with(&golden), "it is too long to print");
+    assert_eq!(load(&stream), Ok(state));
+    assert_eq!(load(&stream[..stream.len() - 4]), Err(DecodeError::Truncated.into()));
+}
+
+#[test]
 fn what_is_no_collection_is_refused() {
     let one = "0000000000000001";
     let key = "0000000000000001 00 0001 68";
@@ -285,8 +304,8 @@ fn check_refused(bytes: &[u8], error: LoadError) {
 #[test]
 fn what_is_no_content_is_refused() {
     let two = "0000000000000002";
-    let version = DecodeError::UnknownVersion { found: 7, known: 6 };
-    check_refused(&[7], version.into());
+    let version = DecodeError::UnknownVersion { found: 8, known: 7 };
+    check_refused(&[8], version.into());
     check_refused(&small_with(two, &[SMALL_B, SMALL_AB]), LoadError::Disorder);
     check_refused(&small_with(two, &[SMALL_B, SMALL_B]), LoadError::Disorder);
     let few = small_with("0000000000000003", &[SMALL_AB, SMALL_B]);

@@ -108,6 +108,25 @@ fn what_is_used_outlives_a_scan() {
 }
 
 #[test]
+fn s3_fifo_keeps_keys_that_are_read_or_come_back() {
+    let mut state = state();
+    let write = |state: &mut State, reads: &[u64], numbers: std::ops::Range<u64>| {
+        for number in numbers {
+            state.apply(&entry(2, Policy::AllKeysS3Fifo, reads, vec![put(number, None)]));
+        }
+    };
+    write(&mut state, &[], 1_000..3_002);
+    write(&mut state, &[3_000], 3_002..3_200);
+    assert!(has(&state, 3_000) && !has(&state, 3_001));
+    write(&mut state, &[], 3_001..3_002);
+    write(&mut state, &[], 4_000..9_000);
+    assert!(has(&state, 3_000) && has(&state, 3_001));
+    let left = (1_000..2_500).filter(|number| has(&state, *number)).count();
+    assert!(1_450 <= left, "a scan has left {left} of 1,500 older keys");
+    assert!(state.keyspace.uses().small.len() as u64 <= state.keys() / 25);
+}
+
+#[test]
 fn what_was_not_used_for_longest_goes_first() {
     let mut state = state();
     let policy = Policy::AllKeysLru;
@@ -173,7 +192,7 @@ fn uses_are_counted_about_right() {
         for _ in 0..number % 5 {
             let hash = hash(name(number).as_bytes());
             let keys = 1 + usize::try_from(number).expect("a small number");
-            uses.add(Order::Lfu, [hash].into_iter(), keys);
+            uses.add(Order::Lfu, [hash].into_iter(), keys, 1_024);
             *exact.entry(hash).or_default() += 1;
         }
     }
@@ -181,6 +200,6 @@ fn uses_are_counted_about_right() {
     assert!(exact.iter().all(|(hash, count)| *count <= uses.of(*hash)), "never too few");
     assert!(exact.len() * 8 / 10 < right, "{right} of {}", exact.len());
     // Sixteen uses for each key: all are halved.
-    uses.add(Order::Lfu, std::iter::repeat_n(7, 48_000), 3_000);
+    uses.add(Order::Lfu, std::iter::repeat_n(7, 48_000), 3_000, 1_024);
     assert!(uses.of(7) < 15);
 }

@@ -1,0 +1,133 @@
+//! A count from 0 to 15 for any key, in a few bytes for each: the sketch of [TinyLFU](https://arxiv.org/abs/1512.00727).
+//!
+//! ```text
+//!   hash of a key --> two of the counters --> the lower one: its own count, or a little more
+//! ```
+//!
+//! Counts decay page by page. Clones share pages until one of them changes.
+
+use std::sync::Arc;
+
+/// Bytes of a page. Each has two counters.
+pub const PAGE_BYTES: usize = 4_096;
+/// Highest count.
+pub const COUNT_MAX: u8 = 15;
+
+/// A part of the counters.
+pub type Page = [u8; PAGE_BYTES];
+
+/// What aging does to a count.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Decay {
+    Halve,
+    Decrement,
+}
+
+/// Counts, by the hash of a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sketch {
+    /// As many as a power of two, or none.
+    pages: Arc<Vec<Arc<Page>>>,
+    /// The page that ages next.
+    next: u32,
+    /// Ticks since one did.
+    ticks: u64,
+}
+
+impl Sketch {
+    /// Returns one without pages: [`Sketch::add_page`] adds them.
+    pub fn new(next: u32, ticks: u64) -> Self {
+        Self { pages: Arc::default(), next, ticks }
+    }
+
+    /// Adds a page that [`Sketch::pages`] returned.
+    pub fn add_page(&mut self, page: Page) {
+        Arc::make_mut(&mut self.pages).push(Arc::new(page));
+    }
+
+    /// Returns its pages.
+    pub fn pages(&self) -> &[Arc<Page>] {
+        &self.pages
+    }
+
+    /// Returns which page ages next, and the ticks since one did.
+    pub fn aging(&self) -> (u32, u64) {
+        (self.next, self.ticks)
+    }
+
+    /// Returns the count of the key with this hash.
+    pub fn of(&self, hash: u32) -> u8 {
+        if self.pages.is_empty() {
+            return 0;
+        }
+        let [first, second] = self.places(hash);
+        self.count(first).min(self.count(second))
+    }
+
+    /// Makes room for so many counters, and for some in any case.
+    pub(super) fn reserve(&mut self, counters: usize) {
+        while self.pages.len() * 2 * PAGE_BYTES < counters.max(1) {
+            self.widen();
+        }
+    }
+
+    /// Raises the count of a key to at least `count`, after [`Sketch::reserve`].
+    pub(super) fn raise(&mut self, hash: u32, count: u8) {
+        for place in self.places(hash) {
+            if self.count(place) < count.min(COUNT_MAX) {
+                self.set(place, count.min(COUNT_MAX));
+            }
+        }
+    }
+
+    /// Lets time pass, so that every count decays once in `period` ticks.
+    pub(super) fn age(&mut self, ticks: u64, period: u64, decay: Decay) {
+        let pages = self.pages.len() as u64;
+        let Some(each) = period.checked_div(pages).map(|each| each.max(1)) else { return };
+        self.ticks += ticks;
+        let due = (self.ticks / each).min(pages);
+        self.ticks %= each;
+        (0..due).for_each(|_| self.age_page(decay));
+    }
+
+    fn age_page(&mut self, decay: Decay) {
+        let pages = Arc::make_mut(&mut self.pages);
+        for pair in Arc::make_mut(&mut pages[self.next as usize]) {
+            *pair = match decay {
+                Decay::Halve => *pair >> 1 & 0x77,
+                Decay::Decrement => {
+                    (*pair & COUNT_MAX).saturating_sub(1) | (*pair >> 4).saturating_sub(1) << 4
+                }
+            };
+        }
+        self.next = (self.next + 1) % u32::try_from(pages.len()).expect("a hash has fewer places");
+    }
+
+    /// Makes room for twice as many counters. Each key finds the counts that it had.
+    fn widen(&mut self) {
+        let pages = Arc::make_mut(&mut self.pages);
+        match pages.len() {
+            0 => pages.push(Arc::new([0; PAGE_BYTES])),
+            _ => pages.extend_from_within(..),
+        }
+    }
+
+    /// Returns where the two counters of a key are.
+    fn places(&self, hash: u32) -> [usize; 2] {
+        let mask = self.pages.len() * 2 * PAGE_BYTES - 1;
+        let other = (hash ^ hash >> 15).wrapping_mul(0x9e37_79b1);
+        [hash, other ^ other >> 16].map(|place| place as usize & mask)
+    }
+
+    fn count(&self, place: usize) -> u8 {
+        let pair = self.pages[place / (2 * PAGE_BYTES)][place / 2 % PAGE_BYTES];
+        if place.is_multiple_of(2) { pair & COUNT_MAX } else { pair >> 4 }
+    }
+
+    fn set(&mut self, place: usize, count: u8) {
+        let page = &mut Arc::make_mut(&mut self.pages)[place / (2 * PAGE_BYTES)];
+        let pair = &mut Arc::make_mut(page)[place / 2 % PAGE_BYTES];
+        let other = if place.is_multiple_of(2) { *pair & !COUNT_MAX } else { *pair & COUNT_MAX };
+        *pair = other | if place.is_multiple_of(2) { count } else { count << 4 };
+    }
+}
