@@ -24,6 +24,7 @@ mod dev;
 mod directory;
 mod http;
 mod items;
+mod memory;
 mod resp;
 mod server;
 mod stopped;

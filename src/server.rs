@@ -27,7 +27,8 @@ use crate::access::Gate;
 use crate::access::audit::Audit;
 use crate::config::{Config, Flags, container};
 use crate::directory;
-use crate::http::Server;
+use crate::http::{Capacity, Server};
+use crate::memory::{self, Memory};
 use crate::resp;
 use crate::tls::{Tls, TlsNet};
 
@@ -48,9 +49,12 @@ pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
     become_a_mutant()?;
     let container_bytes = container::memory_bytes();
     let config = Config::load(flags, std::env::vars_os(), container_bytes)?;
-    if let Some(limit_bytes) = container_bytes {
+    if let Some(limit_bytes) = config.memory_limit_bytes {
         let data_bytes_max = config.settings.memory_bytes_max;
-        tracing::info!(limit_bytes, data_bytes_max, "the memory of this container has a limit");
+        tracing::info!(limit_bytes, data_bytes_max, "the memory of this node has a limit");
+        if let Some(warning) = memory::misfit(limit_bytes, &config.settings) {
+            tracing::warn!("{warning}");
+        }
     }
     let tls = config.tls.clone().map(Tls::load).transpose()?;
     let files = take_all_files();
@@ -108,7 +112,7 @@ async fn serve(config: Config, tls: Option<Tls>, files: Option<u64>) -> anyhow::
     let mut stop = Stop::new()?;
     outlive_hangups()?;
     let gate = Arc::new(Gate::new(open_audit_log(&config)?));
-    let http = config.http;
+    let (http, memory) = (config.http, Memory::new(config.memory_limit_bytes));
     let listener = TcpListener::bind(http).await.with_context(|| {
         format!("cannot listen for clients at {http}; choose another address with --http")
     })?;
@@ -137,9 +141,11 @@ async fn serve(config: Config, tls: Option<Tls>, files: Option<u64>) -> anyhow::
         files.map(|files| files / 4),
     );
     tls.iter().for_each(Tls::keep_fresh);
-    let mut server = Server::start(listener, node.clone(), Arc::clone(&gate), tls.clone(), files);
+    let capacity = Capacity::new(files, memory.clone());
+    let mut server =
+        Server::start(listener, node.clone(), Arc::clone(&gate), tls.clone(), capacity);
     let serve_redis = |listener, cluster| {
-        let port = resp::PortSettings { cluster, files: redis_files };
+        let port = resp::PortSettings { cluster, files: redis_files, memory: &memory };
         resp::Server::start(listener, &node, Arc::clone(&gate), tls.clone(), port)
     };
     let plain = redis.map(|(listener, _)| serve_redis(listener, None));

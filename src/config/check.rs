@@ -23,11 +23,10 @@ const ELECTION_MS_MAX: u64 = 60_000;
 const SEGMENTS_MIN: u64 = 3;
 /// Most segments.
 const SEGMENTS_MAX: u64 = 4_096;
-/// The part of a container's memory that log entries take at most when nobody says: one in so many.
-const LOG_MEMORY_PART: u64 = 4;
-/// The part of the rest that keys and values may take: one in so many. As much again is for what is
-/// replaced while a snapshot is written, for requests on their way, and for the allocator.
-const MEMORY_PART: u64 = 2;
+/// The part of the memory limit that log entries take at most when nobody says: one in so many.
+const LOG_MEMORY_PART: u64 = 8;
+/// Lowest memory limit that can be set.
+const LIMIT_BYTES_MIN: u64 = 256 << 20;
 /// Least room for keys and values.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
@@ -61,7 +60,15 @@ impl Layer {
         let redis_cluster = redis("redis_cluster", cluster, REDIS_CLUSTER_USUAL)?;
         let http_advertise = advertise("advertise_http", self.advertise_http.as_deref(), http)?;
         let peer_advertise = advertise("advertise_peer", self.advertise_peer.as_deref(), peer)?;
-        let settings = self.settings(container_bytes)?;
+        let limit = self.memory_limit.map(|Size(bytes)| bytes);
+        at_least(
+            "memory_limit",
+            limit.unwrap_or(u64::MAX),
+            LIMIT_BYTES_MIN,
+            "256MiB; memory_max bounds the data alone",
+        )?;
+        let memory_limit_bytes = limit.into_iter().chain(container_bytes).min();
+        let settings = self.settings(memory_limit_bytes)?;
         let seeds = seeds(&self.seeds.unwrap_or_default())?;
         let zone = self.zone.map(zone).transpose()?;
         let data = self.data.filter(|path| !path.as_os_str().is_empty());
@@ -79,6 +86,7 @@ impl Layer {
             token,
             audit_log: self.audit_log,
             tls,
+            memory_limit_bytes,
             settings,
         })
     }
@@ -111,7 +119,7 @@ impl Layer {
     }
 
     /// Checks the timers, sizes and bounds.
-    fn settings(&self, container_bytes: Option<u64>) -> Result<Settings, ConfigError> {
+    fn settings(&self, limit_bytes: Option<u64>) -> Result<Settings, ConfigError> {
         let default = Settings::default();
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let number =
@@ -124,13 +132,12 @@ impl Layer {
         let segment = bytes(self.segment_bytes, default.segment_bytes);
         let segments = number(self.segments_max, default.segments_max as u64);
         let log_memory_min = 4 * limits::ENTRY_BYTES_MAX as u64;
-        let log_memory = container_bytes.map_or(default.log_memory_bytes_max, |container| {
-            default.log_memory_bytes_max.min(container / LOG_MEMORY_PART).max(log_memory_min)
+        let log_memory = limit_bytes.map_or(default.log_memory_bytes_max, |limit| {
+            default.log_memory_bytes_max.min(limit / LOG_MEMORY_PART).max(log_memory_min)
         });
         let log_memory = bytes(self.log_memory_bytes_max, log_memory);
-        let memory = container_bytes.map(|container| {
-            (container.saturating_sub(log_memory) / MEMORY_PART).max(MEMORY_BYTES_MIN)
-        });
+        let memory = limit_bytes
+            .map(|limit| crate::memory::data_bytes(limit, log_memory).max(MEMORY_BYTES_MIN));
 
         at_least("heartbeat_ms", heartbeat, HEARTBEAT_MS_MIN, "10 ms")?;
         at_least("election_ms_min", election_min, heartbeat.saturating_mul(3), "3 heartbeats")?;

@@ -112,8 +112,14 @@ pub(crate) const KEYS: &[Key] = &[
         "serve clients and nodes without TLS, too, [while a cluster changes to it](security.md#change-to-tls)",
     ),
     flag(
+        "memory_limit",
+        "that of the container or service, which also caps it; else none",
+        "bytes",
+        "memory of the whole process: data, log and clients get [parts of it](operate.md#memory); at least 256MiB",
+    ),
+    flag(
         "memory_max",
-        "none; where a container or service has a memory limit, half of what the log leaves of it",
+        "what `memory_limit` has room for; else none",
         "bytes",
         "how large the data on this node may get, of all shards together: past it writes are refused \
          that grow it, or [keys go](operate.md#full); at least 1MiB",
@@ -147,7 +153,7 @@ pub(crate) const KEYS: &[Key] = &[
     ),
     no_flag(
         "log_memory_bytes_max",
-        "192MiB, at most a quarter of such a limit",
+        "192MiB, at most an eighth of `memory_limit`",
         "bytes",
         "most log entries in memory; at least 8MiB",
     ),

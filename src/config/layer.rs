@@ -135,8 +135,12 @@ pub(crate) struct Layer {
     #[serde(default, deserialize_with = "bool_or_text")]
     pub(crate) tls_optional: Option<bool>,
 
+    /// Memory of the whole process, such as 4GiB; data, log and clients get parts of it [default: that of the container]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) memory_limit: Option<Size>,
+
     /// How large the data may get, such as 512MiB; then writes are refused, or keys evicted [default: none, or
-    /// by the limit of the container]
+    /// what --memory-limit has room for]
     #[arg(long, value_name = "SIZE")]
     pub(crate) memory_max: Option<Size>,
 
@@ -217,6 +221,7 @@ impl Layer {
             tls_ca: self.tls_ca.or(below.tls_ca),
             tls_client_certs: self.tls_client_certs.or(below.tls_client_certs),
             tls_optional: self.tls_optional.or(below.tls_optional),
+            memory_limit: self.memory_limit.or(below.memory_limit),
             memory_max: self.memory_max.or(below.memory_max),
             heartbeat_ms: self.heartbeat_ms.or(below.heartbeat_ms),
             election_ms_min: self.election_ms_min.or(below.election_ms_min),

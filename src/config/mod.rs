@@ -63,6 +63,8 @@ pub(crate) struct Config {
     pub(crate) audit_log: Option<PathBuf>,
     /// How to speak TLS, if at all.
     pub(crate) tls: Option<TlsSettings>,
+    /// The memory that the whole process may take.
+    pub(crate) memory_limit_bytes: Option<u64>,
     /// Timers, sizes and bounds.
     pub(crate) settings: Settings,
 }
@@ -232,6 +234,7 @@ mod tests {
             ("tls_ca", "ca.pem"),
             ("tls_client_certs", "true"),
             ("tls_optional", "true"),
+            ("memory_limit", "4GiB"),
             ("memory_max", "1GiB"),
             ("heartbeat_ms", "50"),
             ("election_ms_min", "200"),
@@ -333,15 +336,15 @@ mod tests {
             let mib = |bytes: u64| bytes >> 20;
             (settings.memory_bytes_max.map(mib), mib(settings.log_memory_bytes_max))
         };
-        assert_eq!(bounds(4096, ""), (Some(1952), 192));
-        assert_eq!(bounds(512, ""), (Some(192), 128));
-        assert_eq!(bounds(8, ""), (Some(1), 8));
-        assert_eq!(bounds(512, "log_memory_bytes_max = \"256MiB\""), (Some(128), 256));
+        assert_eq!(bounds(4096, ""), (Some(1392), 192));
         assert_eq!(
-            bounds(512, "memory_max = \"1GiB\""),
-            (Some(1024), 128),
-            "who says so knows why"
+            bounds(4096, "memory_limit = \"512MiB\""),
+            bounds(512, "memory_limit = \"1GiB\"")
         );
+        assert_eq!(bounds(512, ""), (Some(112), 64));
+        assert_eq!(bounds(8, ""), (Some(1), 8));
+        assert_eq!(bounds(512, "log_memory_bytes_max = \"256MiB\""), (Some(64), 256));
+        assert_eq!(bounds(512, "memory_max = \"1GiB\""), (Some(1024), 64), "who says so knows why");
     }
 
     #[test]

@@ -30,6 +30,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::problem::unavailable;
+use crate::memory::Memory;
 
 /// Most connections of clients, where the system lets this process have as many files.
 const CONNECTIONS_MAX: u32 = 10_000;
@@ -61,7 +62,8 @@ const NOT: u64 = u64::MAX;
 
 /// The room that there is.
 #[derive(Debug)]
-pub(super) struct Capacity {
+pub(crate) struct Capacity {
+    pub(super) memory: Memory,
     connections_max: u32,
     places: Arc<Semaphore>,
     /// Times are counted from here, in microseconds.
@@ -119,7 +121,7 @@ pub(super) struct Share {
 
 impl Capacity {
     /// Returns the room in a process that may have so many files open, or any number.
-    pub(super) fn new(files: Option<u64>) -> Arc<Self> {
+    pub(crate) fn new(files: Option<u64>, memory: Memory) -> Arc<Self> {
         let connections_max = connections_max(files);
         if connections_max < CONNECTIONS_MAX {
             let wanted = u64::from(CONNECTIONS_MAX + SPARE) + limits::FILES_RESERVED;
@@ -130,7 +132,9 @@ impl Capacity {
                 files.unwrap_or_default(),
             );
         }
+        let connections_max = connections_max.min(memory.connections_max());
         Arc::new(Self {
+            memory,
             connections_max,
             places: Arc::new(Semaphore::new((connections_max + SPARE) as usize)),
             began: Instant::now(),
@@ -398,7 +402,7 @@ mod tests {
 
     /// Returns room for three clients.
     fn small() -> Arc<Capacity> {
-        Capacity::new(Some(2 * u64::from(SPARE + 3)))
+        Capacity::new(Some(2 * u64::from(SPARE + 3)), Memory::new(None))
     }
 
     async fn enter(capacity: &Arc<Capacity>) -> ConnectionSlot {

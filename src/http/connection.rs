@@ -245,7 +245,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_answer_is_handed_over_in_pieces() {
-        let capacity = Capacity::new(None);
+        let capacity = Capacity::new(None, crate::memory::Memory::new(None));
         let slot = capacity.enter(IpAddr::from([127, 0, 0, 1]), capacity.place().await);
         for length in [0, 1, BUFFER_BYTES_MAX, BUFFER_BYTES_MAX + 1, 1 << 20] {
             let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();

@@ -103,9 +103,8 @@ impl Server {
         node: Node,
         gate: Arc<Gate>,
         tls: Option<Tls>,
-        files: Option<u64>,
+        capacity: Arc<Capacity>,
     ) -> Self {
-        let capacity = Capacity::new(files);
         let phase = watch::Sender::default();
         let draining = Draining::new(phase.subscribe(), None);
         let app = App::new(node, gate, tls, draining, Arc::clone(&capacity));

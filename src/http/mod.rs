@@ -56,13 +56,15 @@ mod ops;
 mod problem;
 mod query;
 mod routes;
+mod upload;
 
-use capacity::Capacity;
+pub(crate) use capacity::Capacity;
 use connection::Asker;
 use listener::Draining;
 pub(crate) use listener::Server;
 use metrics::Metrics;
 use routes::{Handled, Route};
+use upload::Upload;
 
 use crate::access::{Gate, Login};
 use crate::tls::Tls;
@@ -131,7 +133,7 @@ impl App {
     }
 
     /// Has a request's route answer it, if it may be asked.
-    async fn handle(&self, route: Option<&Route>, request: Request, asker: &Asker) -> Handled {
+    async fn handle(&self, route: Option<&Route>, mut request: Request, asker: &Asker) -> Handled {
         head::check(request.uri(), request.headers())?;
         if asker.is_plain {
             auth::check_plain(self.tls.as_ref())?;
@@ -146,8 +148,12 @@ impl App {
         let for_user = login.as_ref().map(|it| Self { node: it.node.clone(), ..self.clone() });
         let app = for_user.as_ref().unwrap_or(self);
         if route.need != Need::Admin {
+            // An import is read piece by piece, for as long as it takes.
+            let pool = Some(&self.capacity.memory.http).filter(|_| route.name != "import");
+            let upload = pool.and_then(|pool| Upload::meter(request.body_mut(), pool));
             // The node checks each key.
-            return route.answer(app, asker, request).await;
+            let handled = route.answer(app, asker, request).await;
+            return upload.map_or(Ok(()), Upload::finish).and(handled);
         }
         let login =
             login.unwrap_or_else(|| Login::of_default(&self.node, asker.client.address).into());

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   small     each connection may hold it, and nobody counts
-//!   large     0 ......................................... COMMANDS_BYTES_MAX, ANSWERS_BYTES_MAX
+//!   large     0 ......................................... the pool for commands, ANSWERS_BYTES_MAX
 //!              whoever needs some takes it               | they wait; who has held his for longest
 //!                                                        | is cut off, after a while
 //! ```
@@ -25,10 +25,12 @@ use tokio::time::sleep;
 
 use super::clients::{Client, Clients, Gone};
 use super::parser::COMMAND_BYTES_MAX;
+use crate::memory::{Memory, PERMIT_BYTES};
 
 /// Bytes that are not counted: of a command that is under way, and of answers.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
-/// Most bytes of large commands that are being received or carried out.
+/// Most bytes of large commands that are being received or carried out, without a memory limit.
+#[cfg(test)]
 const COMMANDS_BYTES_MAX: usize = 128 << 20;
 /// Bytes that a large command takes at first: how many words there are to come is known, and not how long they are.
 const COMMAND_BYTES_FIRST: usize = 256 << 10;
@@ -49,9 +51,6 @@ const HOLD_MIN: Duration = Duration::from_secs(1);
 
 /// How many are cut off at once at least.
 const CUT_MIN: usize = 8;
-
-/// Bytes in a permit.
-const UNIT_BYTES: usize = 1 << 10;
 
 /// The room that there is.
 #[derive(Debug)]
@@ -74,13 +73,13 @@ pub(super) struct Held {
     answers: Option<OwnedSemaphorePermit>,
 }
 
-impl Default for Capacity {
-    fn default() -> Self {
+impl Capacity {
+    pub(super) fn new(memory: &Memory) -> Self {
         let of = |permits| Arc::new(Semaphore::new(permits));
         Self {
-            commands: of(COMMANDS_BYTES_MAX / UNIT_BYTES),
-            long_commands: of(LONG_COMMANDS_MAX),
-            answers: of(ANSWERS_BYTES_MAX / UNIT_BYTES),
+            commands: Arc::clone(&memory.redis.permits),
+            long_commands: of(LONG_COMMANDS_MAX.min(memory.redis.bytes / COMMAND_BYTES_MAX)),
+            answers: of(ANSWERS_BYTES_MAX / PERMIT_BYTES),
             waiting: AtomicUsize::new(0),
         }
     }
@@ -93,7 +92,7 @@ impl Capacity {
         let free = |of: &Semaphore| of.available_permits();
         let places = free(&self.commands) + free(&self.answers);
         let long = free(&self.long_commands) * COMMAND_BYTES_MAX;
-        HELD_BYTES_MAX - places * UNIT_BYTES - long
+        HELD_BYTES_MAX - places * PERMIT_BYTES - long
     }
 }
 
@@ -218,7 +217,7 @@ fn answer_units(bytes: usize) -> u32 {
 }
 
 fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("what is asked for is bounded")
+    u32::try_from(bytes.div_ceil(PERMIT_BYTES)).expect("what is asked for is bounded")
 }
 
 #[cfg(test)]
@@ -237,7 +236,7 @@ mod tests {
 
     impl Port {
         fn new() -> Self {
-            Self { capacity: Arc::default(), clients: Arc::default() }
+            Self { capacity: Capacity::new(&Memory::new(None)).into(), clients: Arc::default() }
         }
 
         fn enter(&self) -> Held {
@@ -261,7 +260,7 @@ mod tests {
         assert!(clients[0].keep(0) && clients[0].keep(CLIENTS_ANSWERS_BYTES_MAX));
         assert!(!clients[0].keep(CLIENTS_ANSWERS_BYTES_MAX + 1));
         drop(clients);
-        assert_eq!(port.capacity.answers.available_permits(), ANSWERS_BYTES_MAX / UNIT_BYTES);
+        assert_eq!(port.capacity.answers.available_permits(), ANSWERS_BYTES_MAX / PERMIT_BYTES);
     }
 
     #[tokio::test(start_paused = true)]

@@ -39,6 +39,7 @@ pub(crate) use cluster::Cluster;
 use port::Port;
 
 use crate::access::Gate;
+use crate::memory::Memory;
 use crate::tls::{self, Stream, Tls};
 
 mod about;
@@ -82,11 +83,12 @@ pub(crate) struct Server {
 
 /// What sets a port apart.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PortSettings {
+pub(crate) struct PortSettings<'a> {
     /// Where the other nodes are, if its clients route themselves.
     pub(crate) cluster: Option<Cluster>,
     /// How many files it may have open, if that is bounded.
     pub(crate) files: Option<u64>,
+    pub(crate) memory: &'a Memory,
 }
 
 impl Server {
@@ -96,14 +98,11 @@ impl Server {
         node: &Node,
         gate: Arc<Gate>,
         tls: Option<Tls>,
-        settings: PortSettings,
+        settings: PortSettings<'_>,
     ) -> Self {
-        let PortSettings { cluster, files } = settings;
-        let files = files.and_then(|files| u32::try_from(files).ok());
-        let connections_max = files.map_or(CONNECTIONS_MAX, |files| files.min(CONNECTIONS_MAX));
         let number = listener.local_addr().map_or(0, |address| address.port());
-        let port = Arc::new(Port::new(node, gate, number, cluster, connections_max));
-        let connections = Arc::new(Semaphore::new(connections_max as usize));
+        let port = Arc::new(Port::new(node, gate, number, settings));
+        let connections = Arc::new(Semaphore::new(port.clients_max as usize));
         let stopping = watch::Sender::new(false);
         let next = Next { listener, tls, port: Arc::clone(&port) };
         let accepting = accept(next, Arc::clone(&connections), stopping.subscribe());

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use super::capacity::Capacity;
 use super::clients::{Client, Clients};
 use super::cluster::Cluster;
-use super::reply;
 use super::stats::Stats;
 use super::wait_queues::WaitQueues;
+use super::{CONNECTIONS_MAX, PortSettings, reply};
 use crate::access::Gate;
 
 /// Cursors of `SCAN` that a node remembers; the oldest go first.
@@ -55,9 +55,11 @@ impl Port {
         node: &Node,
         gate: Arc<Gate>,
         number: u16,
-        cluster: Option<Cluster>,
-        clients_max: u32,
+        settings: PortSettings<'_>,
     ) -> Self {
+        let PortSettings { cluster, files, memory } = settings;
+        let files = files.and_then(|files| u32::try_from(files).ok()).unwrap_or(u32::MAX);
+        let clients_max = CONNECTIONS_MAX.min(files).min(memory.connections_max());
         // Clients that find their own way are told it.
         let route = if cluster.is_some() { Route::Redirect } else { Route::Proxy };
         Self {
@@ -68,7 +70,7 @@ impl Port {
             clients: Arc::default(),
             clients_max,
             lines: WaitQueues::default(),
-            capacity: Arc::default(),
+            capacity: Arc::new(Capacity::new(memory)),
             began: Instant::now(),
             cursors: Mutex::default(),
             stats: Mutex::default(),

@@ -59,6 +59,15 @@ impl EncodeMetric for Totals {
 }
 
 impl Node {
+    /// Returns the bytes of each part of its memory that it counts.
+    pub fn memory_parts(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("data", self.inner.capacity.bytes()),
+            ("log", self.inner.directory.wal().counts().memory_bytes),
+            ("events", self.inner.shards().iter().map(Shard::history_bytes).sum()),
+        ]
+    }
+
     /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
     pub fn metrics(&self) -> String {
         let mut registry = Registry::with_prefix("steadfast");

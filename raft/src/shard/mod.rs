@@ -321,6 +321,11 @@ impl Shard {
         self.inner.replica.bytes()
     }
 
+    /// Returns the bytes of its recent events.
+    pub fn history_bytes(&self) -> u64 {
+        self.inner.replica.history.bytes() as u64
+    }
+
     /// Returns a channel that follows what has been applied.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.inner.replica.progress()

@@ -19,7 +19,8 @@ struct Connection {
 
 fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) {
     with_users(shards, async |node, gate| {
-        let (capacity, phase) = (Capacity::new(None), watch::Sender::default());
+        let (capacity, phase) =
+            (Capacity::new(None, crate::memory::Memory::new(None)), watch::Sender::default());
         let slot = capacity.enter([127, 0, 0, 1].into(), capacity.place().await);
         let draining = Draining::new(phase.subscribe(), None);
         let app = App::new(node, gate, None, draining.clone(), capacity);

@@ -24,7 +24,7 @@ use steadfast_raft::types::ShardId;
 use tokio::time::Instant;
 
 use super::connection::Asker;
-use super::metrics::Format;
+use super::metrics::{Format, Holdings};
 use super::problem::{init_error, refused, response, unready};
 use super::query::{Name, Query};
 use super::routes::{self, Handled};
@@ -65,7 +65,11 @@ pub(super) fn metrics<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFu
         no_parameters(request.uri())?;
         let format = Format::asked(request.headers());
         let certificate_s = app.tls.as_ref().map(Tls::seconds_left);
-        let body = app.metrics.expose(&app.node.metrics(), certificate_s, format);
+        let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_parts());
+        memory_parts.push(("requests", memory.requests_bytes()));
+        let holdings =
+            Holdings { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
+        let body = app.metrics.expose(&app.node.metrics(), &holdings, format);
         Ok(([("content-type", format.content_type())], body).into_response())
     })
 }

@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn room_is_taken_once() {
-        let values = Values::new(Capacity::new(None).values());
+        let values = Values::new(Capacity::new(None, crate::memory::Memory::new(None)).values());
         assert!(values.take(VALUES_BYTES_MAX - 4));
         assert!(!values.take(5));
         assert!(values.take(4));

@@ -36,6 +36,16 @@ struct Answered {
     status: u16,
 }
 
+/// What the process holds beside its node.
+#[derive(Debug, Default)]
+pub(super) struct Holdings {
+    /// How long its certificate is still valid, if it has one.
+    pub(super) certificate_s: Option<u64>,
+    pub(super) memory_limit_bytes: Option<u64>,
+    /// The bytes of each part of its memory that is counted.
+    pub(super) memory_parts: Vec<(&'static str, u64)>,
+}
+
 /// The metrics of the server.
 #[derive(Debug)]
 pub(super) struct Metrics {
@@ -76,12 +86,11 @@ impl Metrics {
         self.seconds.get_or_create(&RequestLabels { route, method }).observe(took.as_secs_f64());
     }
 
-    /// Returns the node's metrics, the system's and these as one exposition. `certificate_s`: how long the node's
-    /// certificate is still believed, if it has one.
-    pub(super) fn expose(&self, node: &str, certificate_s: Option<u64>, format: Format) -> String {
+    /// Returns the node's metrics, the system's and these as one exposition.
+    pub(super) fn expose(&self, node: &str, holdings: &Holdings, format: Format) -> String {
         let mut text = node.strip_suffix(END).unwrap_or(node).to_owned();
         let mut process = Registry::default();
-        register(&mut process, certificate_s);
+        register(&mut process, holdings);
         encode_registry(&mut text, &process)
             .and_then(|()| encode(&mut text, &self.registry))
             .expect("a string takes all that is written to it");
@@ -106,18 +115,21 @@ fn label(method: &Method) -> &'static str {
 }
 
 /// Registers them. Without `/proc` there are none.
-fn register(registry: &mut Registry, certificate_s: Option<u64>) {
+fn register(registry: &mut Registry, holdings: &Holdings) {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("steadfast_build", "The node's program", build);
-    let left = certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
+    let left = holdings.certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
     let help = "Seconds until the node's certificate expires; infinite without TLS";
     registry.register("steadfast_certificate_left_seconds", help, ConstGauge::new(left));
-    if let Err(error) = of_system(registry) {
+    let limit = holdings.memory_limit_bytes.map_or(f64::INFINITY, |bytes| bytes as f64);
+    let help = "What memory_limit allows the process; infinite without a limit";
+    registry.register("steadfast_memory_limit_bytes", help, ConstGauge::new(limit));
+    if let Err(error) = of_system(registry, holdings) {
         tracing::debug!(%error, "the system says nothing of this process");
     }
 }
 
-fn of_system(registry: &mut Registry) -> ProcResult<()> {
+fn of_system(registry: &mut Registry, holdings: &Holdings) -> ProcResult<()> {
     let process = Process::myself()?;
     let stat = process.stat()?;
     let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
@@ -127,6 +139,14 @@ fn of_system(registry: &mut Registry) -> ProcResult<()> {
         LimitValue::Value(files) => files as f64,
         LimitValue::Unlimited => f64::INFINITY,
     };
+    let counted: u64 = holdings.memory_parts.iter().map(|(_, bytes)| bytes).sum();
+    let other = ("other", stat.rss_bytes().get().saturating_sub(counted));
+    let parts = Family::<[(&str, &str); 1], Gauge>::default();
+    for (part, bytes) in holdings.memory_parts.iter().chain([&other]) {
+        parts.get_or_create(&[("part", part)]).set(bytes.cast_signed());
+    }
+    let help = "Resident memory by part: data, log, events, requests, and other (connections, snapshots, allocator)";
+    registry.register("steadfast_memory_bytes", help, parts);
     let mut gauge = |name: &str, help: &str, value: f64| {
         registry.register(name, help, ConstGauge::new(value));
     };
@@ -147,7 +167,7 @@ mod tests {
         let metrics = Metrics::new();
         metrics.count("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
         let node = "# TYPE node_things counter\nnode_things_total 1\n# EOF\n";
-        let text = metrics.expose(node, None, Format::OpenMetrics);
+        let text = metrics.expose(node, &Holdings::default(), Format::OpenMetrics);
         assert!(text.starts_with("# TYPE node_things counter\n"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1, "{text}");
         assert!(text.ends_with("# EOF\n"), "{text}");
@@ -164,7 +184,7 @@ mod tests {
 
     #[test]
     fn the_system_says_what_the_process_uses() {
-        let text = Metrics::new().expose("", None, Format::Prometheus);
+        let text = Metrics::new().expose("", &Holdings::default(), Format::Prometheus);
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             sample

@@ -10,7 +10,13 @@ use crate::resp::permissions;
 
 fn with_locked_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
     with_users(shards, async |node, gate| {
-        test(Arc::new(Port::new(&node, gate, 7501, None, 10_000))).await
+        test(Arc::new(Port::new(
+            &node,
+            gate,
+            7501,
+            PortSettings { cluster: None, files: None, memory: &Memory::new(None) },
+        )))
+        .await
     });
 }
 

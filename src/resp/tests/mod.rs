@@ -17,10 +17,12 @@ use steadfast_raft::transport::token::Token;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
 
+use super::PortSettings;
 use super::connection;
 use super::port::Port;
 use crate::access::Gate;
 use crate::access::audit::Audit;
+use crate::memory::Memory;
 
 mod access;
 mod channels;
@@ -56,8 +58,12 @@ pub(crate) fn with_node_and_token(shards: u32, token: Token, test: impl AsyncFnO
 /// Does the same with the port of such a node, once it serves.
 fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
     with_node(shards, async |node| {
-        let port =
-            Arc::new(Port::new(&node, Gate::new(Audit::default()).into(), 7501, None, 10_000));
+        let port = Arc::new(Port::new(
+            &node,
+            Gate::new(Audit::default()).into(),
+            7501,
+            PortSettings { cluster: None, files: None, memory: &Memory::new(None) },
+        ));
         let mut client = Client::connect(&port);
         while !client.ask("SET ready 1").await.ends_with("+OK") {}
         assert_eq!(client.ask("DEL ready").await, ":1");

@@ -95,6 +95,11 @@ impl History {
         self.extend(&Page::empty(Cursor::after(applied)));
     }
 
+    /// Returns how much memory it takes.
+    pub fn bytes(&self) -> usize {
+        self.ring().bytes
+    }
+
     /// Returns the cursor after the newest event.
     pub fn end(&self) -> Cursor {
         self.ring().end

@@ -1,0 +1,130 @@
+//! How `memory_limit`, the memory of the whole process, is divided (decision 45).
+//!
+//! ```text
+//!   | base | clients: a quarter | log | data | as much again: snapshots, the allocator |
+//! ```
+
+use std::sync::Arc;
+
+use steadfast_raft::node::Settings;
+use tokio::sync::Semaphore;
+
+/// The program, the history for watches, and the buffers of snapshots.
+const BASE_BYTES: u64 = 96 << 20;
+/// The part of the limit for connections and their requests: one in so many.
+const CLIENTS_PART: u64 = 4;
+/// More than that they do not need.
+const CLIENTS_BYTES_MAX: u64 = 1 << 30;
+/// What a connection is counted with, besides large requests.
+const CONNECTION_BYTES: u64 = 32 << 10;
+/// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
+const REQUESTS_PART: u64 = 8;
+/// The largest request that is read whole.
+pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
+/// Bytes that a permit of a [`Pool`] stands for.
+pub(crate) const PERMIT_BYTES: usize = 1 << 10;
+/// Times that data may be in memory: a replica that writes or installs a snapshot has two versions of it.
+const DATA_COPIES: u64 = 2;
+/// The part of a limit that data gets though it does not fit: one in so many.
+const DATA_PART_MIN: u64 = 8;
+
+/// What clients may take of a node's memory. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Memory {
+    pub(crate) limit_bytes: Option<u64>,
+    /// For large bodies.
+    pub(crate) http: Pool,
+    /// For large commands.
+    pub(crate) redis: Pool,
+}
+
+/// Memory that requests wait for, before they are read.
+#[derive(Clone, Debug)]
+pub(crate) struct Pool {
+    pub(crate) bytes: usize,
+    pub(crate) permits: Arc<Semaphore>,
+}
+
+impl Memory {
+    pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
+        let share = limit_bytes.map_or(CLIENTS_BYTES_MAX, clients_bytes) / REQUESTS_PART;
+        // Slow uploads hold their part for seconds; slow Redis clients are cut off.
+        let http = if limit_bytes.is_some() { share } else { CLIENTS_BYTES_MAX };
+        Self { limit_bytes, http: Pool::new(http), redis: Pool::new(share) }
+    }
+
+    /// Returns how many connections a port may have, as far as memory goes.
+    pub(crate) fn connections_max(&self) -> u32 {
+        let count = self.limit_bytes.map(|limit| clients_bytes(limit) / 2 / CONNECTION_BYTES);
+        count.and_then(|count| u32::try_from(count.max(1)).ok()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the bytes that large requests hold now.
+    pub(crate) fn requests_bytes(&self) -> u64 {
+        let held = |pool: &Pool| pool.bytes - pool.permits.available_permits() * PERMIT_BYTES;
+        (held(&self.http) + held(&self.redis)) as u64
+    }
+}
+
+impl Pool {
+    fn new(bytes: u64) -> Self {
+        let permits = usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("a GiB at most")
+            / PERMIT_BYTES;
+        Self { bytes: permits * PERMIT_BYTES, permits: Arc::new(Semaphore::new(permits)) }
+    }
+}
+
+fn clients_bytes(limit_bytes: u64) -> u64 {
+    CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_PART)
+}
+
+/// Returns how much data fits beside all else.
+fn room_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
+    limit_bytes.saturating_sub(BASE_BYTES + clients_bytes(limit_bytes)).saturating_sub(log_bytes)
+        / DATA_COPIES
+}
+
+/// Returns the default of `memory_max`.
+pub(crate) fn data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
+    room_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_PART_MIN)
+}
+
+/// Says why the settings cannot keep a node within a limit, if they cannot.
+pub(crate) fn misfit(limit_bytes: u64, settings: &Settings) -> Option<String> {
+    let room_bytes = room_bytes(limit_bytes, settings.log_memory_bytes_max);
+    let data_bytes = settings.memory_bytes_max.filter(|bytes| room_bytes < *bytes)?;
+    let [limit, room, data] = [limit_bytes, room_bytes, data_bytes].map(|bytes| bytes >> 20);
+    Some(format!(
+        "a memory limit of {limit}MiB has room for {room}MiB of data, but memory_max is {data}MiB: under load \
+         this node may exceed the limit; raise it, or lower memory_max or log_memory_bytes_max"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_that_cannot_fit_are_named() {
+        let (limit, log) = (1 << 30, 128 << 20);
+        let with = |data| Settings {
+            memory_bytes_max: Some(data),
+            log_memory_bytes_max: log,
+            ..Settings::default()
+        };
+        assert_eq!(misfit(limit, &with(data_bytes(limit, log))), None);
+        let warning = misfit(limit, &with(900 << 20)).expect("too much");
+        assert!(warning.contains("1024MiB has room for 272MiB of data, but memory_max is 900MiB"));
+    }
+
+    #[test]
+    fn clients_get_a_part_of_the_limit() {
+        let parts = |limit| {
+            let memory = Memory::new(limit);
+            (memory.connections_max(), memory.http.bytes >> 20, memory.redis.bytes >> 20)
+        };
+        assert_eq!(parts(None), (u32::MAX, 1_024, 128));
+        assert_eq!(parts(Some(1 << 30)), (4_096, 32, 32));
+        assert_eq!(parts(Some(64 << 20)), (256, 16, 16));
+    }
+}
