@@ -300,6 +300,8 @@ pub const LOG_FOLLOWER_PART: u64 = 8;
 pub const LOG_SNAPSHOT_PART: u64 = 3;
 /// The part of the log's memory that entries may keep which are on disk: one in so many.
 pub const LOG_KEPT_PART: u64 = 3;
+/// How long after a sync the log's writer leaves what nobody waits for, so that it goes with the next entries.
+pub const LOG_LINGER: Duration = Duration::from_millis(5);
 /// Most appends whose entries memory keeps, once they are on disk.
 pub const LOG_APPENDS_KEPT: usize = 1 << 16;
 /// Bytes of a segment in which the entries of a shard are found by one place, and by reading on.

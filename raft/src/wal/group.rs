@@ -13,7 +13,7 @@ use super::group_cache::{Found, GroupCache, GroupCaches, locked, split};
 use super::index::{Saved, after};
 use super::record::Record;
 use super::space::{Asker, Counts, Full, Gauges, Pressure, Room};
-use super::writer::WriterRequest;
+use super::writer::{Bell, WriterRequest};
 use super::{Done, GroupState, LogClosed, LogEntry};
 use crate::disk::Thread;
 use crate::mutant::Mutant;
@@ -45,6 +45,7 @@ pub struct GroupLog {
 pub(super) struct Shared {
     pub(super) caches: Arc<GroupCaches>,
     pub(super) queue: mpsc::Sender<WriterRequest>,
+    pub(super) bell: Arc<Bell>,
     pub(super) gauges: Arc<Gauges>,
     pub(super) pressure: watch::Receiver<Pressure>,
     pub(super) append_bytes_max: usize,
@@ -370,7 +371,12 @@ impl GroupLog {
         let mut cache = self.cache();
         self.shared.gauges.enqueued(record.bytes());
         let change = cache.apply(self.id, &record, &self.shared.gauges);
+        let is_awaited = done.is_some();
         permit.send(WriterRequest::Record(record, change, done));
+        drop(cache);
+        if is_awaited {
+            self.shared.bell.ring();
+        }
         Ok(())
     }
 }

@@ -10,6 +10,9 @@ use super::record::{Record, entry_bytes};
 use super::space::{Gauges, Held};
 use crate::types::GroupId;
 
+/// Parts that are looked at before all are searched.
+const NEWEST_PARTS: usize = 4;
+
 /// What the groups of a node show.
 pub(super) type GroupCaches = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupCache>>>>;
 
@@ -124,8 +127,13 @@ impl GroupCache {
         if range.start < in_memory.min(range.end) {
             return Found::OnDisk(range.start..in_memory.min(range.end), self.cuts);
         }
-        let before = self.parts.partition_point(|part| part.next() <= range.start);
-        let entries = self.parts.iter().skip(before).flat_map(|part| part.entries.iter());
+        // Nearly all want the newest entries, and a search would miss the processor's cache at each step.
+        let is_before = |part: &Part| part.next() <= range.start;
+        let before = match self.parts.iter().rev().take(NEWEST_PARTS).position(is_before) {
+            Some(behind) => self.parts.len() - behind,
+            None => self.parts.partition_point(is_before),
+        };
+        let entries = self.parts.range(before..).flat_map(|part| part.entries.iter());
         let mut bytes: u64 = 0;
         let fits = entries.skip_while(|entry| entry.position.index < range.start);
         let fits = fits.take_while(|entry| {

@@ -34,7 +34,7 @@
 //!    is used again only when the `first` of a *synced* batch lies beyond its segment.
 //! 5. A header's `synced` tells, when read back, that all up to there was once durable: if the
 //!    chain ends before it, the disk has lost synced bytes and the log refuses to open.
-//! 6. A sync that leaves the queue empty, and a clean stop, are followed by a *marker*, an empty
+//! 6. A sync that no batch follows within 5 ms, and a clean stop, are followed by a *marker*, an empty
 //!    batch, so that what was synced last is covered by 5 as well.
 //! 7. Nothing that was found at start is shown before it is durable again: batches that may not
 //!    have been synced are written once more and synced, then a marker under the new boot.

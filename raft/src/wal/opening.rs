@@ -68,8 +68,11 @@ fn handles(tail: Tail, pressure: Pressure, thread: Thread) -> (Wal, Writer) {
         });
         Arc::new(GroupCaches::new(caches.collect()))
     };
+    let writer = Writer::new(tail, queued, pressure, Arc::clone(&caches));
+    let tail = &writer.tail;
     let wal = Wal::new(Shared {
-        caches: Arc::clone(&caches),
+        caches,
+        bell: Arc::clone(&writer.bell),
         queue,
         gauges: Arc::clone(&tail.gauges),
         pressure: watched,
@@ -78,7 +81,7 @@ fn handles(tail: Tail, pressure: Pressure, thread: Thread) -> (Wal, Writer) {
         thread,
         readers: Semaphore::new(limits::LOG_READERS_MAX),
     });
-    (wal, Writer::new(tail, queued, pressure, caches))
+    (wal, writer)
 }
 
 pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {

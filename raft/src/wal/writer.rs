@@ -1,13 +1,14 @@
 //! The writer: drains the queue, writes one batch, syncs it, calls back.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 use std::{fmt, io};
 
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::group_cache::{GroupCaches, locked};
 use super::index::Saved;
@@ -40,6 +41,33 @@ pub struct Writer {
     /// The changes that appended the entries which memory may have, in the order of the log. The last ones
     /// are being written.
     appended: VecDeque<(GroupId, u64)>,
+    pub(super) bell: Arc<Bell>,
+}
+
+/// Tells the writer's thread that a record was queued which somebody waits for.
+#[derive(Debug, Default)]
+pub(super) struct Bell {
+    has_rung: AtomicBool,
+    thread: OnceLock<Thread>,
+}
+
+impl Bell {
+    pub(super) fn ring(&self) {
+        self.has_rung.store(true, Ordering::SeqCst);
+        if let Some(thread) = self.thread.get() {
+            thread.unpark();
+        }
+    }
+
+    /// Waits until it has rung, for `time` at most.
+    fn wait(&self, time: Duration) {
+        let began = Instant::now();
+        while !self.has_rung.load(Ordering::SeqCst)
+            && let Some(left) = time.checked_sub(began.elapsed())
+        {
+            std::thread::park_timeout(left);
+        }
+    }
 }
 
 impl fmt::Debug for Writer {
@@ -66,6 +94,7 @@ impl Writer {
             pressure,
             caches,
             appended: VecDeque::new(),
+            bell: Arc::default(),
         }
     }
 
@@ -93,6 +122,7 @@ impl Writer {
     }
 
     fn run(mut self) -> io::Result<()> {
+        self.bell.thread.get_or_init(std::thread::current);
         loop {
             let item = match self.ready()? {
                 Some(item) => item,
@@ -103,12 +133,22 @@ impl Writer {
             };
             // Whoever queued this is often about to queue more, and a sync costs as much for one record
             // as for all. Where nobody else wants this processor, this returns at once.
+
             std::thread::yield_now();
+
+            self.bell.has_rung.store(false, Ordering::SeqCst);
+            let drains_queue = matches!(item, WriterRequest::Record(..));
             self.take(item);
             while !self.write()? {
                 wait_for_room();
             }
-            self.settle()?;
+            if self.settle()? {
+                // The marker and commit hints would each cost a write, and the next entries bring both along.
+                if drains_queue && self.held.is_none() {
+                    self.bell.wait(limits::LOG_LINGER);
+                }
+                self.mark_if_idle()?;
+            }
         }
     }
 
@@ -134,7 +174,9 @@ impl Writer {
             if !self.waiting.is_empty() {
                 tokio::time::sleep(sync_latency()).await;
             }
-            self.settle()?;
+            if self.settle()? {
+                self.mark_if_idle()?;
+            }
         }
     }
 
@@ -242,11 +284,12 @@ impl Writer {
         }
     }
 
-    /// Syncs if anybody waits for it, calls back, and publishes where the log stands.
+    /// Syncs if anybody waits for it, calls back, and publishes where the log stands. Returns whether it synced.
     ///
     /// Segments that are no longer needed wait for a sync, too (invariant 4): at the bound nobody
     /// may append, so nobody else would ever ask for one.
-    fn settle(&mut self) -> io::Result<()> {
+    fn settle(&mut self) -> io::Result<bool> {
+        let mut has_synced = false;
         if Mutant::AckBeforeFsync.is_on() {
             self.waiting.drain(..).for_each(|done| done());
             if 32 <= self.tail.sequence.0 - self.tail.synced.0 {
@@ -255,15 +298,19 @@ impl Writer {
         } else if !self.waiting.is_empty() || self.tail.retains() {
             self.tail.sync()?;
             self.waiting.drain(..).for_each(|done| done());
-            if self.held.is_none() && self.queue.is_empty() {
-                self.mark()?;
-            }
+            has_synced = true;
         }
         self.keep_up()?;
         self.publish()?;
         self.tail.gauges.dequeued(std::mem::take(&mut self.written_bytes));
         self.forget();
-        Ok(())
+        Ok(has_synced)
+    }
+
+    /// Writes a marker, unless a batch is about to follow (invariant 6).
+    fn mark_if_idle(&mut self) -> io::Result<()> {
+        self.held = self.held.take().or_else(|| self.queue.try_recv().ok());
+        if matches!(self.held, Some(WriterRequest::Record(..))) { Ok(()) } else { self.mark() }
     }
 
     /// Tells how much room there is, and who should snapshot.

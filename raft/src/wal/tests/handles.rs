@@ -232,13 +232,18 @@ fn the_thread_writes_to_a_real_disk() {
         let directory = directory.path().join("log");
         let place = Place { disk: Arc::clone(&disk), directory, id: ID, boot: Boot(boot) };
         let (wal, writer) = open(&place, start, SMALL).expect("it opens");
-        let thread = writer.run_thread();
+        let (batches, thread) = (wal.counts().batches, writer.run_thread());
         run(boot, async {
             let log = wal.group(group(1));
             let found = log.entries(0..9, u64::MAX).await.expect("the disk works");
             assert_eq!(found.len() as u64, boot - 1);
             append(&log, vec![entry(1, boot - 1, "x")]).await;
         });
+        let began = tokio::time::Instant::now();
+        while wal.counts().batches < batches + 2 {
+            assert!(began.elapsed() < Duration::from_secs(60), "no marker follows the last sync");
+            std::thread::yield_now();
+        }
         drop(wal);
         thread.join().expect("the writer stops with the last handle");
     }
