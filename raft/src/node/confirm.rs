@@ -11,6 +11,9 @@
 //! [`ROUND_HOLD`] only, and goes on beside it with the groups that are still undecided. What makes
 //! a peer's word count stands in [`crate::shard::confirm`].
 //!
+//! Where one peer makes a majority, the one that answered first of late is asked alone. The others are asked once it
+//! says no, or nothing for [`HEDGE_DELAY`].
+//!
 //! ```text
 //!   question   1 | count u16 | (group u64 | to u64 | term u64 | leader u64) ...
 //!   answer     1 | count u16 | (0, or 1 where nobody above that vote was voted for) ...
@@ -25,7 +28,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::Inner;
 use crate::mutant::Mutant;
@@ -39,6 +42,10 @@ use crate::types::{GroupId, NodeId, ReplicaId, Term, Vote};
 
 /// Longest time that an unfinished round holds the next one up.
 const ROUND_HOLD: Duration = Duration::from_millis(10);
+/// How long the quickest peer may take before all are asked.
+const HEDGE_DELAY: Duration = Duration::from_millis(3);
+/// How long a peer counts as the quickest.
+const QUICKEST_STANDS: Duration = Duration::from_millis(50);
 
 const VERSION: u8 = 1;
 
@@ -55,6 +62,7 @@ struct Question {
 /// Confirms until the node stops.
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut late: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+    let mut quickest: Option<(NodeId, Instant)> = None;
     loop {
         tokio::select! {
             biased;
@@ -65,13 +73,13 @@ pub(super) async fn run(inner: Arc<Inner>) {
         if taken.is_empty() {
             continue;
         }
-        let mut round = Round::begin(&inner, taken);
+        let mut round = Round::new(&inner, taken);
         {
-            let mut settling = pin!(timeout(ROUND_HOLD, round.settle()));
+            let mut settling = pin!(round.ask(&inner, &mut quickest));
             loop {
                 tokio::select! {
                     biased;
-                    _ = &mut settling => break,
+                    () = &mut settling => break,
                     Some(()) = late.next() => {}
                 }
             }
@@ -91,18 +99,27 @@ struct Round {
     undecided: BTreeMap<GroupId, (ReadBatch, QuorumCheck)>,
     /// Groups that cannot be confirmed so.
     unfit: Vec<ReadBatch>,
+    /// Questions that were not sent yet.
+    unsent: BTreeMap<NodeId, Vec<Question>>,
     answers: FuturesUnordered<BoxFuture<'static, Answered>>,
+    /// The peer that confirmed last.
+    confirmed_by: Option<NodeId>,
     /// When the answers are late.
     deadline: Instant,
 }
 
 impl Round {
-    /// Sends the questions.
-    fn begin(inner: &Inner, taken: Vec<ReadBatch>) -> Self {
+    fn new(inner: &Inner, taken: Vec<ReadBatch>) -> Self {
         let deadline = Instant::now() + inner.config.settings.timers().answer();
         let answers = FuturesUnordered::new();
-        let mut round = Self { undecided: BTreeMap::new(), unfit: Vec::new(), answers, deadline };
-        let mut questions: BTreeMap<NodeId, Vec<Question>> = BTreeMap::new();
+        let mut round = Self {
+            undecided: BTreeMap::new(),
+            unfit: Vec::new(),
+            unsent: BTreeMap::new(),
+            answers,
+            confirmed_by: None,
+            deadline,
+        };
         for taken in taken {
             let Some(quorum_check) = taken.shard().quorum_check() else {
                 round.unfit.push(taken);
@@ -110,19 +127,40 @@ impl Round {
             };
             let (group, term) = (taken.shard().group(), quorum_check.vote.term);
             for to in quorum_check.others(taken.shard().me()) {
-                questions.entry(to.node()).or_default().push(Question { group, to, term });
+                round.unsent.entry(to.node()).or_default().push(Question { group, to, term });
             }
             round.undecided.insert(group, (taken, quorum_check));
         }
-        for (node, questions) in questions {
+        round.release();
+        round
+    }
+
+    /// Asks the quickest peer if it is enough, and else all. Waits for as long as the next round may be held up.
+    async fn ask(&mut self, inner: &Inner, quickest: &mut Option<(NodeId, Instant)>) {
+        let began = Instant::now();
+        if let Some((node, since)) = *quickest
+            && began < since + QUICKEST_STANDS
+            && self.undecided.values().all(|(_, check)| check.needs_only(node))
+        {
+            self.send(inner, |to| to == node);
+            self.settle(began + HEDGE_DELAY).await;
+            if self.undecided.is_empty() {
+                return;
+            }
+        }
+        self.send(inner, |_| true);
+        self.settle(began + ROUND_HOLD).await;
+        *quickest = self.confirmed_by.map(|node| (node, began));
+    }
+
+    fn send(&mut self, inner: &Inner, to: impl Fn(NodeId) -> bool) {
+        for (node, questions) in self.unsent.extract_if(.., |node, _| to(*node)) {
             let asked = inner.transport().peer(node).and_then(|peer| {
                 peer.request(Kind::Confirm, GroupId::default(), encode(&questions)).ok()
             });
             // Who cannot be asked says nothing.
-            round.answers.extend(asked.map(|waiting| answer(questions, waiting).boxed()));
+            self.answers.extend(asked.map(|waiting| answer(questions, waiting).boxed()));
         }
-        round.release();
-        round
     }
 
     /// Whether all groups are decided.
@@ -130,13 +168,10 @@ impl Round {
         self.undecided.is_empty() && self.unfit.is_empty()
     }
 
-    /// Counts answers until no group waits for them any more, or they are late. Nothing is lost if
-    /// it is dropped half way.
-    async fn settle(&mut self) {
+    /// Counts answers until no group waits for them any more, or until then.
+    async fn settle(&mut self, until: Instant) {
         while !self.undecided.is_empty() {
-            let Ok(Some((questions, answer))) =
-                timeout_at(self.deadline, self.answers.next()).await
-            else {
+            let Ok(Some((questions, answer))) = timeout_at(until, self.answers.next()).await else {
                 return;
             };
             match answer.map(|body| decode_answer(body, questions.len())) {
@@ -154,6 +189,7 @@ impl Round {
                 (confirmed, self.undecided.get_mut(&question.group))
             {
                 quorum_check.confirm(question.to);
+                self.confirmed_by = Some(question.to.node());
             }
         }
         self.release();
@@ -173,7 +209,7 @@ impl Round {
     async fn finish(mut self) {
         let unfit = join_all(std::mem::take(&mut self.unfit).into_iter().map(ReadBatch::fall_back));
         let undecided = async {
-            self.settle().await;
+            self.settle(self.deadline).await;
             let rest = std::mem::take(&mut self.undecided).into_values();
             join_all(rest.map(|(taken, _)| taken.fall_back())).await;
         };

@@ -35,7 +35,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::network::Moment;
 use super::{Shard, types};
-use crate::types::{ReplicaId, Vote};
+use crate::types::{NodeId, ReplicaId, Vote};
 
 /// What a leader has confirmed: its vote, by its voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +90,12 @@ impl QuorumCheck {
     /// Returns the other voters.
     pub fn others(&self, me: ReplicaId) -> BTreeSet<ReplicaId> {
         self.voters.iter().flatten().copied().filter(|&voter| voter != me).collect()
+    }
+
+    /// Returns whether the word of this node would complete it.
+    pub fn needs_only(&self, node: NodeId) -> bool {
+        let counts = |voter: &&ReplicaId| voter.node() == node || self.confirmed_by.contains(voter);
+        self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(counts).count())
     }
 
     /// Counts a voter.

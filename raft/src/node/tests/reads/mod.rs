@@ -412,3 +412,17 @@ fn a_restarted_leader_does_not_reign() {
         assert_eq!(a.shard().quorum_check(), None);
     });
 }
+
+#[test]
+fn reads_go_on_at_once_when_the_quickest_peer_falls_silent() {
+    for silent in [1, 2] {
+        with_cluster([LEASE; 3], |machines, fabric| async move {
+            let read = || machines[0].read(Consistency::Linearizable, Duration::from_millis(20));
+            read().await.expect("both peers answer");
+            silence(&fabric, &machines[silent], &machines[0]);
+            assert_eq!(read().await.expect("the other one answers").0, "old");
+            silence(&fabric, &machines[3 - silent], &machines[0]);
+            read().await.expect_err("nobody confirms it");
+        });
+    }
+}
