@@ -127,7 +127,7 @@ fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
             Holder::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
             Holder::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
         };
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let signed = params(holder, flags.days)?.signed_by(&key, &ca)?;
         write(&dir.join(&name), &(signed.pem() + &key.serialize_pem()), SECRET)?;
         made.push((name, flag));
@@ -183,12 +183,17 @@ fn ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static, KeyPair>> {
             KeyPair::from_pem(&key).with_context(|| format!("{} is no key", secret.display()))?;
         return Ok(Issuer::new(ca_params(&key)?, key));
     }
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let params = ca_params(&key)?;
     let text = params.self_signed(&key)?.pem() + &before.unwrap_or_default();
     write(&secret, &key.serialize_pem(), SECRET)?;
     write(&certificate, &text, PUBLIC)?;
     Ok(Issuer::new(params, key))
+}
+
+/// Draws a P-256 key. With P-384, which rcgen takes by default, each handshake costs milliseconds.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 /// Describes the CA that has this key.
@@ -257,7 +262,7 @@ pub(crate) fn for_test(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
 /// Replaces a node's certificate by one that expired two days ago.
 #[cfg(test)]
 pub(crate) fn expired(dir: &Path, node: &str) -> anyhow::Result<()> {
-    let (ca, key) = (ca(dir, false)?, KeyPair::generate()?);
+    let (ca, key) = (ca(dir, false)?, new_key()?);
     let mut params = params(Holder::Node(&[node]), 1)?;
     params.not_before -= Duration::days(9);
     params.not_after = params.not_before + Duration::days(7);

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoClientAuth, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
+use steadfast_cli::client::tls::provider;
 use steadfast_raft::clock::{Clock, SystemClock};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -122,14 +123,6 @@ impl Files {
             expires_s,
         })
     }
-}
-
-#[expect(
-    deprecated,
-    reason = "one that resists quantum computers takes cmake, and minutes to build"
-)]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 /// Warns if the key is no secret.

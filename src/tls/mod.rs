@@ -102,7 +102,7 @@ impl Tls {
             Port::Clients => &current.clients,
             Port::Peers => &current.peers,
         };
-        let accepting = TlsAcceptor::from(Arc::clone(config)).accept(stream);
+        let accepting = TlsAcceptor::from(Arc::clone(config)).accept(Stream::Plain(stream));
         let stream = timeout(HANDSHAKE_TIMEOUT, accepting).await??;
         Ok(Stream::Encrypted(Box::new(TlsStream::Server(stream))))
     }
@@ -111,7 +111,7 @@ impl Tls {
     async fn connect(&self, stream: TcpStream) -> io::Result<Stream> {
         let connector = TlsConnector::from(Arc::clone(&self.current().dialled));
         let nobody = ServerName::from(stream.peer_addr()?.ip());
-        let stream = connector.connect(nobody, stream).await?;
+        let stream = connector.connect(nobody, Stream::Plain(stream)).await?;
         Ok(Stream::Encrypted(Box::new(TlsStream::Client(stream))))
     }
 

@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 
-/// What is encrypted.
-type Encrypted = Box<TlsStream<TcpStream>>;
+/// What is encrypted, over a plain one.
+type Encrypted = Box<TlsStream<Stream>>;
 
 /// Both directions of a connection.
 #[derive(Debug)]
@@ -130,6 +130,10 @@ macro_rules! writes {
                 slices: &[IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
                 match self.get_mut() {
+                    // `send` goes to the socket at once, `writev` by way of the file layer.
+                    Self::Plain(stream) if slices.len() == 1 => {
+                        Pin::new(stream).poll_write(context, &slices[0])
+                    }
                     Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
                     Self::Encrypted(stream) => {
                         Pin::new(stream).poll_write_vectored(context, slices)

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
-use rustls::crypto::ring;
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
@@ -87,12 +88,19 @@ impl Tls {
     }
 }
 
+/// Returns the ciphers of clients and nodes.
 #[expect(
     deprecated,
     reason = "one that resists quantum computers takes cmake, and minutes to build"
 )]
+pub fn provider() -> Arc<CryptoProvider> {
+    // By default P-384 comes first, with which each handshake costs milliseconds.
+    let kx_groups = vec![X25519, SECP256R1, SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
+}
+
 fn believing(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has ciphers for all versions")
         .with_root_certificates(roots)
