@@ -503,6 +503,9 @@ mod tests {
             let Stopped { problem, lines } =
                 send("/v1/import?first_line=2", more).await.unwrap_err();
             assert!(lines == 1 && problem.detail.contains("WRONGTYPE"), "{problem:?}");
+            let more = r#"{"key": "gone", "type": "set", "items": ["2"], "more": true}"#;
+            let Stopped { problem, .. } = send("/v1/import?first_line=2", more).await.unwrap_err();
+            assert!(problem.detail.contains("evicted or deleted"), "{problem:?}");
         });
     }
 
