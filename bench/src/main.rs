@@ -105,7 +105,8 @@ impl Args {
         if named == Some(ValueSource::CommandLine)
             || by_variable && args.load.protocol == Protocol::Http
         {
-            args.load.named.clone_from(&args.globals.endpoints);
+            let named = args.globals.endpoints.iter().flat_map(|list| list.split([',', ' ']));
+            args.load.named = named.filter(|it| !it.is_empty()).map(str::to_owned).collect();
         }
         let Some(name) = matches.subcommand_name() else { return Ok(args) };
         let own = flags::Flags::augment_args(clap::Command::new("bench"));

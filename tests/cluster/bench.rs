@@ -32,10 +32,10 @@ fn bench_gets_right_answers_by_each_protocol_and_route() {
         ("redis --route any --depth 8", 200),
         ("redis --route leader --zipf 0.99", 300),
     ] {
-        let node = |n| format!("--endpoint 127.0.0.1:{}", dev.base_port + ports + n);
-        let nodes = [1, 2, 3].map(node).join(" ");
+        let node = |n| format!("127.0.0.1:{}", dev.base_port + ports + n);
+        let nodes = [1, 2, 3].map(node).join(",");
         let load = "--requests 500 --warm-up 0s --keys 100 --connections 4 --reads 0.5 -o json";
-        let ended = bench(&format!("{nodes} --protocol {how} {load}")).output();
+        let ended = bench(&format!("--endpoint {nodes} --protocol {how} {load}")).output();
         let ended = ended.expect("the program starts");
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.success(), "{how}: {said}");
@@ -45,6 +45,21 @@ fn bench_gets_right_answers_by_each_protocol_and_route() {
     }
     dev.signal(Signal::INT);
     assert!(dev.ends().success());
+}
+
+#[test]
+fn bench_compare_gets_right_answers_over_tls() {
+    let _turn = turn();
+    let loads = "--only http-get-1,redis-zadd,redis-eval --rounds 1 --time 1s --keys 20";
+    let dir = env!("CARGO_TARGET_TMPDIR");
+    let with = "--with steadfast:tls=true,nodes=1,shards=1";
+    let ended = bench(&format!("compare {with} {loads} -o json --dir {dir}")).output();
+    let ended = ended.expect("the program starts");
+    assert!(ended.status.success(), "{ended:?}");
+    let report: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("JSON");
+    for row in 0..3 {
+        assert!(Some(0) < report["rows"][row]["rounds"][0]["answers"].as_u64(), "{report}");
+    }
 }
 
 #[test]

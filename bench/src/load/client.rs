@@ -43,6 +43,19 @@ struct Link {
     is_used: bool,
 }
 
+/// Has TLS records leave by the same system call as plain requests, which costs less than a vectored write.
+struct Unvectored<'a>(&'a mut TcpStream);
+
+impl Write for Unvectored<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 impl Client {
     /// Adds a connection to make when it is needed.
     pub(super) fn add_link(&mut self, server: usize, endpoint: Endpoint, token: Token) {
@@ -102,7 +115,7 @@ impl Client {
             let rest = &self.out[self.sent..];
             let taken = match tls {
                 Some(tls) if !rest.is_empty() => tls.writer().write(rest),
-                Some(tls) if tls.wants_write() => tls.write_tls(stream).map(|_| 0),
+                Some(tls) if tls.wants_write() => tls.write_tls(&mut Unvectored(stream)).map(|_| 0),
                 None if !rest.is_empty() => stream.write(rest),
                 Some(_) | None => return Ok(()),
             };
