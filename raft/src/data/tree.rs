@@ -113,9 +113,21 @@ pub(super) struct Slot {
 #[derive(Clone)]
 pub(super) struct Child {
     pub(super) from: Arc<[u8]>,
+    /// How `from` begins: that decides most comparisons, without a look at other memory.
+    head: Head,
     pub(super) node: Arc<Node>,
     /// The totals of what is stored below it.
     pub(super) usage: Usage,
+}
+
+/// The first 16 bytes of a place, padded with zeros. Where two differ, their places differ in the same way.
+type Head = (u64, u64);
+
+fn head(place: &[u8]) -> Head {
+    let mut words = [[0; 8]; 2];
+    let len = place.len().min(size_of::<Head>());
+    words.as_flattened_mut()[..len].copy_from_slice(&place[..len]);
+    words.map(u64::from_be_bytes).into()
 }
 
 impl<O: Order> Tree<O> {
@@ -157,6 +169,9 @@ impl<O: Order> Tree<O> {
 
     /// Corrects the totals above `place`, after what is there was changed.
     pub(super) fn resized(&mut self, place: &[u8], before: Usage, after: Usage) {
+        if before == after {
+            return;
+        }
         let mut node = &mut self.root;
         while let Node::Branch(children) = Arc::make_mut(node) {
             let at = child_at(children, place);
@@ -378,7 +393,7 @@ impl Node {
             (Self::Leaf(slots), Self::Leaf(more)) => slots.extend(more),
             (Self::Branch(children), Self::Branch(mut more)) => {
                 // It is no longer the first, so it must be known from where on it takes places.
-                more[0].from = from;
+                (more[0].head, more[0].from) = (head(&from), from);
                 children.extend(more);
             }
             (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
@@ -395,7 +410,7 @@ impl Child {
 
     fn of(from: Arc<[u8]>, node: Arc<Node>) -> Self {
         let usage = node.usage();
-        Self { from, node, usage }
+        Self { head: head(&from), from, node, usage }
     }
 }
 
@@ -407,7 +422,8 @@ fn find<O: Order>(slots: &[Slot], place: &[u8], hash: u64) -> Option<usize> {
 
 /// Returns the child that `place` belongs to. The first child is not asked: its `from` means nothing.
 fn child_at(children: &[Child], place: &[u8]) -> usize {
-    children[1..].partition_point(|child| *child.from <= *place)
+    let head = head(place);
+    children[1..].partition_point(|child| (child.head, &*child.from) <= (head, place))
 }
 
 /// Inserts a member. A full node is split, and its upper part is returned. Where members come in
@@ -455,7 +471,7 @@ fn tidy(children: &mut Vec<Child>, at: usize) {
         let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(fits) else {
             return;
         };
-        let Child { from, node, usage } = children.remove(left + 1);
+        let Child { from, node, usage, .. } = children.remove(left + 1);
         children[left].usage = children[left].usage + usage;
         Arc::make_mut(&mut children[left].node).append(Arc::unwrap_or_clone(node), from);
     } else {

@@ -1,8 +1,10 @@
 //! What comes in from peers, and whom it is for.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::upgrade::check_release;
@@ -50,13 +52,10 @@ pub(super) fn callbacks(inner: &Arc<Inner>) -> Callbacks {
             }
         }),
         handle: Arc::new(move |incoming| {
-            let inner = handle.upgrade();
-            Box::pin(async move {
-                match inner {
-                    Some(inner) => inner.handle(incoming).await,
-                    None => Err(Refused::new(Reason::NotNow, "this node is stopping")),
-                }
-            })
+            let Some(inner) = handle.upgrade() else {
+                return Box::pin(ready(Err(Refused::new(Reason::NotNow, "this node is stopping"))));
+            };
+            inner.handle(incoming)
         }),
     }
 }
@@ -89,36 +88,42 @@ impl Inner {
         Ok(())
     }
 
-    async fn handle(self: Arc<Self>, incoming: Incoming) -> Result<Bytes, Refused> {
+    /// Each kind has a future of its own: one for all would be as large as the largest, and is copied for every frame.
+    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Result<Bytes, Refused>> {
         let Incoming { from, kind, group, body } = incoming;
         match kind {
-            Kind::Append => self.append(group, body).await,
-            Kind::Vote | Kind::PreVote | Kind::TransferLeader => {
+            Kind::Append => Box::pin(async move { self.append(group, body).await }),
+            Kind::Vote | Kind::PreVote | Kind::TransferLeader => Box::pin(async move {
                 let shard = self.replica(group)?;
                 shard.check_guard()?;
                 network::answer(shard.raft(), kind, body).await
-            }
+            }),
             Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotFinish => {
-                self.replica(group)?.receive(kind, body).await
+                Box::pin(async move { self.replica(group)?.receive(kind, body).await })
             }
             Kind::SnapshotManifest | Kind::SnapshotPull => {
-                self.replica(group)?.serve_fetch(kind, body).await
+                Box::pin(async move { self.replica(group)?.serve_fetch(kind, body).await })
             }
-            Kind::ReadIndex => self.replica(group)?.read_index(body).await,
-            Kind::Forward => self.forwarded(group, body).await,
-            Kind::Transfer => self.transfer_for_peer(group, body).await,
-            Kind::Claim => Ok(self.claimed_by_peer(body).await?.encode()),
-            Kind::Release => Ok(self.released_by_peer(body).await?.encode()),
-            Kind::Found => Ok(self.found_for_peer(body).await?.encode()),
-            Kind::Confirm => Ok(self.confirms(body)?),
-            Kind::Need => self.need_for_peer(body).await,
-            Kind::Publish => self.published_by_peer(body),
-            Kind::Listeners => self.listeners_for_peer(body),
-            Kind::History => self.history_for_peer(self.replica(group)?, body).await,
-            Kind::NotifyFlags => self.notify_flags_from_peer(body).await,
-            Kind::Room => self.room_for_peer(from, group, body),
+            Kind::ReadIndex => Box::pin(async move { self.replica(group)?.read_index(body).await }),
+            Kind::Forward => Box::pin(async move { self.forwarded(group, body).await }),
+            Kind::Transfer => Box::pin(async move { self.transfer_for_peer(group, body).await }),
+            Kind::Claim => Box::pin(async move { Ok(self.claimed_by_peer(body).await?.encode()) }),
+            Kind::Release => {
+                Box::pin(async move { Ok(self.released_by_peer(body).await?.encode()) })
+            }
+            Kind::Found => Box::pin(async move { Ok(self.found_for_peer(body).await?.encode()) }),
+            Kind::Confirm => Box::pin(async move { Ok(self.confirms(body)?) }),
+            Kind::Need => Box::pin(async move { self.need_for_peer(body).await }),
+            Kind::Publish => Box::pin(ready(self.published_by_peer(body))),
+            Kind::Listeners => Box::pin(ready(self.listeners_for_peer(body))),
+            Kind::History => {
+                Box::pin(async move { self.history_for_peer(self.replica(group)?, body).await })
+            }
+            Kind::NotifyFlags => Box::pin(async move { self.notify_flags_from_peer(body).await }),
+            Kind::Room => Box::pin(ready(self.room_for_peer(from, group, body))),
             Kind::Exchange | Kind::Sightings => {
-                Err(Refused::new(Reason::UnknownKind, format!("{kind:?} is not served here")))
+                let text = format!("{kind:?} is not served here");
+                Box::pin(ready(Err(Refused::new(Reason::UnknownKind, text))))
             }
         }
     }

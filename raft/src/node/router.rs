@@ -95,7 +95,7 @@ impl Inner {
             told = leader;
             if !is_news {
                 let until = deadline.min(now + pause);
-                let changed = tokio::time::timeout_at(until, self.changed(&target)).await;
+                let changed = tokio::time::timeout_at(until, Box::pin(self.changed(&target))).await;
                 pause = if changed.is_ok() { RETRY_MIN } else { RETRY_MAX.min(2 * pause) };
             }
         }
@@ -180,7 +180,7 @@ impl Inner {
             }
             // A lease is the leader's. This promises as much, and says what it is.
             (Some(shard), Operation::Read { query, .. }) if route == Route::Local => {
-                return self.read_by_index(shard, query, deadline).await;
+                return Box::pin(self.read_by_index(shard, query, deadline)).await;
             }
             (Some(_), _) => {}
             (None, _) => self.refuse_at_once(target)?,

@@ -65,7 +65,7 @@ impl Inner {
                 self.write(shard, command.clone(), deadline).await
             }
             Operation::Scan { scan, consistency, .. } => {
-                let scanned = scan_shard(shard, scan, *consistency, deadline).await;
+                let scanned = Box::pin(scan_shard(shard, scan, *consistency, deadline)).await;
                 let (stretch, guarantee) =
                     scanned.map_err(|failure| self.unread(shard, failure))?;
                 let facts = Facts {

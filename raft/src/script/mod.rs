@@ -24,7 +24,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -90,11 +89,7 @@ pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, S
 
 /// Returns the SHA-1 of a text, as scripts are known by.
 pub fn sha1(text: &[u8]) -> String {
-    let mut hash = String::with_capacity(40);
-    for byte in Sha1::digest(text) {
-        write!(hash, "{byte:02x}").expect("a text takes all");
-    }
-    hash
+    format!("{:x}", Sha1::digest(text))
 }
 
 /// Says what is wrong with a text that is no script.

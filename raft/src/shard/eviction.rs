@@ -108,10 +108,11 @@ impl Evicting {
         if !self.counts_reads() {
             return;
         }
-        let keys = keys();
         let reads = &mut self.told().reads;
         let room = limits::READS_PER_ENTRY_MAX.saturating_sub(reads.len());
-        reads.extend(keys.into_iter().take(room).map(uses::hash));
+        if 0 < room {
+            reads.extend(keys().into_iter().take(room).map(uses::hash));
+        }
     }
 
     fn counts_reads(&self) -> bool {

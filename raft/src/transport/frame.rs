@@ -292,12 +292,15 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 /// Most slices of one vectored write. Systems take 1,024; beyond some dozens nothing is gained.
 const SLICES_MAX: usize = 128;
+/// Up to so many bytes, frames are copied together: one plain write costs the system less than a vectored one.
+const JOINED_BYTES_MAX: usize = 8 << 10;
 
 /// Bytes that wait for a stream to take them.
 #[derive(Default)]
 pub(super) struct Outgoing {
     chunks: VecDeque<Bytes>,
-    heads: BytesMut,
+    /// What follows the chunks: heads, and small bodies.
+    tail: BytesMut,
     bytes: usize,
     /// Whether any wait, here or in the stream: TLS takes more than its socket does.
     is_unflushed: bool,
@@ -307,11 +310,11 @@ impl Outgoing {
     pub(super) fn push(&mut self, frame: Frame) {
         self.bytes += frame.len();
         self.is_unflushed = true;
-        self.heads.reserve(HEAD_BYTES);
-        frame.put_head(&mut self.heads);
-        self.chunks.push_back(self.heads.split().freeze());
-        if !frame.body.is_empty() {
-            self.chunks.push_back(frame.body);
+        frame.put_head(&mut self.tail);
+        if frame.body.len() <= JOINED_BYTES_MAX.saturating_sub(self.tail.len()) {
+            self.tail.put_slice(&frame.body);
+        } else {
+            self.chunks.extend([self.tail.split().freeze(), frame.body]);
         }
     }
 
@@ -326,6 +329,9 @@ impl Outgoing {
 
     /// Writes everything. If it is dropped half way, another call goes on where it stopped.
     pub(super) async fn flush<W: AsyncWrite + Unpin>(&mut self, writer: &mut W) -> io::Result<()> {
+        if !self.chunks.is_empty() && !self.tail.is_empty() {
+            self.chunks.push_back(self.tail.split().freeze());
+        }
         while !self.chunks.is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
             let count = self.chunks.len().min(SLICES_MAX);
@@ -335,6 +341,15 @@ impl Outgoing {
             match writer.write_vectored(&slices[..count]).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => self.advance(written),
+            }
+        }
+        while !self.tail.is_empty() {
+            match writer.write(&self.tail).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => {
+                    self.bytes -= written;
+                    self.tail.advance(written);
+                }
             }
         }
         writer.flush().await?;

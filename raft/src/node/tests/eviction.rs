@@ -246,4 +246,5 @@ fn check_random_run(seed: u64, policy: Policy) {
 fn what_was_acknowledged_goes_by_eviction_alone_whoever_crashes() {
     check_random_run(1, Policy::AllKeysLfu);
     check_random_run(2, Policy::VolatileLru);
+    check_random_run(3, Policy::VolatileS3Fifo);
 }
