@@ -18,7 +18,9 @@ const CLIENTS_BYTES_MAX: u64 = 1 << 30;
 /// What a connection is counted with, besides large requests.
 const CONNECTION_BYTES: u64 = 32 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
-const REQUESTS_PART: u64 = 8;
+const REQUESTS_PART: u64 = 16;
+/// Most bytes of large Redis commands, without a limit.
+pub(crate) const COMMANDS_BYTES_MAX: usize = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`Pool`] stands for.
@@ -47,10 +49,10 @@ pub(crate) struct Pool {
 
 impl Memory {
     pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
-        let share = limit_bytes.map_or(CLIENTS_BYTES_MAX, clients_bytes) / REQUESTS_PART;
+        let share = limit_bytes.map(|limit| clients_bytes(limit) / REQUESTS_PART);
+        let pool = |unlimited| Pool::new(share.unwrap_or(unlimited));
         // Slow uploads hold their part for seconds; slow Redis clients are cut off.
-        let http = if limit_bytes.is_some() { share } else { CLIENTS_BYTES_MAX };
-        Self { limit_bytes, http: Pool::new(http), redis: Pool::new(share) }
+        Self { limit_bytes, http: pool(CLIENTS_BYTES_MAX), redis: pool(COMMANDS_BYTES_MAX as u64) }
     }
 
     /// Returns how many connections a port may have, as far as memory goes.
@@ -124,7 +126,7 @@ mod tests {
             (memory.connections_max(), memory.http.bytes >> 20, memory.redis.bytes >> 20)
         };
         assert_eq!(parts(None), (u32::MAX, 1_024, 128));
-        assert_eq!(parts(Some(1 << 30)), (4_096, 32, 32));
+        assert_eq!(parts(Some(2 << 30)), (8_192, 32, 32));
         assert_eq!(parts(Some(64 << 20)), (256, 16, 16));
     }
 }

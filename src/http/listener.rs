@@ -97,7 +97,7 @@ impl Draining {
 }
 
 impl Server {
-    /// Starts to serve `node` at `listener`, in a process that may have so many `files` open.
+    /// Starts to serve `node` at `listener`.
     pub(crate) fn start(
         listener: TcpListener,
         node: Node,

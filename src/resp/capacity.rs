@@ -25,13 +25,12 @@ use tokio::time::sleep;
 
 use super::clients::{Client, Clients, Gone};
 use super::parser::COMMAND_BYTES_MAX;
+#[cfg(test)]
+use crate::memory::COMMANDS_BYTES_MAX;
 use crate::memory::{Memory, PERMIT_BYTES};
 
 /// Bytes that are not counted: of a command that is under way, and of answers.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
-/// Most bytes of large commands that are being received or carried out, without a memory limit.
-#[cfg(test)]
-const COMMANDS_BYTES_MAX: usize = 128 << 20;
 /// Bytes that a large command takes at first: how many words there are to come is known, and not how long they are.
 const COMMAND_BYTES_FIRST: usize = 256 << 10;
 /// Most commands that need more than they took, of [`COMMAND_BYTES_MAX`] each.
