@@ -104,10 +104,10 @@ fn head(query: &str, bytes: usize) -> String {
 #[test]
 fn a_key_whose_moment_passes_on_its_way_is_not_stored() {
     let cluster = Cluster::found(SMALL);
-    let began = Instant::now();
     let manifest: Value =
         serde_json::from_str(export(&cluster, 0, "").lines().next().expect("one")).expect("JSON");
     let at_ms = manifest["export"]["at_ms"].as_u64().expect("a time") + 500;
+    let began = Instant::now();
     let line = format!("{{\"key\": \"a\", \"value\": \"v\", \"expires_at_ms\": {at_ms}}}\n");
     let rest = "{\"key\": \"b\", \"value\": \"v\"}\n";
     let whole = MANIFEST.len() + line.len() + rest.len();

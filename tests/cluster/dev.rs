@@ -19,8 +19,8 @@ use crate::http::Client;
 use crate::process::{PROGRAM, Process, free_base};
 use crate::{eventually, within};
 
-/// How long dev may take until its cluster answers.
-const UP_MAX: Duration = Duration::from_secs(5);
+/// How long dev may take until its cluster answers, unoptimised and beside other tests.
+const UP_MAX: Duration = Duration::from_secs(15);
 /// How long it may take to end, and all that belongs to it.
 const END_MAX: Duration = Duration::from_secs(10);
 

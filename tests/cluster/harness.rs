@@ -11,6 +11,9 @@ use crate::process::{PROGRAM, Process};
 
 /// Small segments, so that the log rotates and snapshots within seconds.
 pub(crate) const SMALL: &str = "segment_bytes = \"16MiB\"\nsegments_max = 3\n";
+/// For tests that count on their leader: a machine that stalls causes no election.
+pub(crate) const STEADY: &str =
+    "segment_bytes = \"16MiB\"\nelection_ms_min = 2000\nelection_ms_max = 2500\n";
 
 /// As many clusters run as there are tests at once, but for those that are timed or fill the machine.
 static TURN: RwLock<()> = RwLock::new(());

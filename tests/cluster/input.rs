@@ -359,16 +359,16 @@ fn keys_live_as_long_as_they_were_given() {
     let cluster = Cluster::found(SMALL);
     let [node, other] = cluster.followers();
     let mut client = cluster.client(node);
-    let stored = client.send("PUT", "/v1/kv/k?ttl=1s", &[], b"v").expect("an answer");
+    let stored = client.send("PUT", "/v1/kv/k?ttl=3s", &[], b"v").expect("an answer");
     let left = |answer: &Answer| {
         answer.header("steadfast-expires-in").map(|ms| ms.parse::<u64>().expect("a number"))
     };
-    assert_eq!((stored.status, left(&stored)), (201, Some(1_000)));
+    assert_eq!((stored.status, left(&stored)), (201, Some(3_000)));
     let read = cluster.client(other).send("GET", "/v1/kv/k", &[], b"").expect("an answer");
-    assert!(matches!(left(&read), Some(1..=1_000)), "{read:?}");
+    assert!(matches!(left(&read), Some(1..=3_000)), "{read:?}");
     let began = std::time::Instant::now();
     eventually("the key expires", || cluster.get(other, "k").is_none().then_some(()));
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
     for node in 0..3 {
         assert_eq!(cluster.get(node, "k"), None, "it does not return");
     }

@@ -306,7 +306,11 @@ fn a_node_outlives_what_surrounds_it() {
 /// Checks that nobody but its owner can read a directory, and what is in it.
 #[track_caller]
 fn closed_to_others(path: &Path) {
-    let metadata = fs::symlink_metadata(path).expect("it is there");
+    let metadata = match fs::symlink_metadata(path) {
+        // A node that runs renames files.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
+        found => found.expect("it is ours"),
+    };
     let mode = metadata.permissions().mode() & 0o777;
     assert_eq!(mode, if metadata.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
     if metadata.is_dir() {

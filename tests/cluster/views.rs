@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::load::{Load, Plan};
 use crate::process::PROGRAM;
 use crate::{eventually, seed};
@@ -27,7 +27,7 @@ fn done(cluster: &Cluster, arguments: &[&str]) -> String {
 
 #[test]
 fn probes_and_metrics_tell_what_is() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     cluster.put(0, "k", b"v");
     cluster.check_equal();
     let leader = cluster.leader();
@@ -53,7 +53,7 @@ fn probes_and_metrics_tell_what_is() {
 
 #[test]
 fn replicas_are_equal_after_load() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let load = Load::start(&cluster, seed(), Plan::default());
     load.wait_for(500);
     let outcome = load.finish(&cluster);
@@ -161,8 +161,9 @@ fn what_concerns_operators_is_said_once_and_alike_everywhere() {
         (&["node", "list"], " down "),
         (&["shard", "show", "1"], " down "),
     ] {
-        let text = ask(command);
-        assert!(row(&text).is_some_and(|row| row.contains(down)), "{command:?}: {text}");
+        eventually(&format!("{command:?} shows {down:?}"), || {
+            row(&ask(command)).filter(|row| row.contains(down))
+        });
     }
     let count = |what: &str| cluster.nodes[0].said().matches(what).count();
     eventually("its loss is said", || (count("a node is lost") == 1).then_some(()));

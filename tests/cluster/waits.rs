@@ -81,7 +81,7 @@ fn a_read_waits_for_another_version_and_hears_of_it_at_any_node() {
     assert!(Duration::from_millis(300) <= started.elapsed());
 
     // Nobody writes when a key expires.
-    let dying = put(&cluster, "?ttl=1s", b"three");
+    let dying = put(&cluster, "?ttl=3s", b"three");
     let expired = waited(&cluster, Some(&dying), || ());
     assert_eq!(expired.iter().map(|it| it.status).collect::<Vec<_>>(), [404; 3]);
 

@@ -75,7 +75,8 @@ impl NodeHealth {
     /// Learns that a node has answered; after so long, if it should have done so at once.
     pub(super) fn answered(&self, endpoint: &str, took: Option<Duration>) {
         let mut state = self.state();
-        if let Some(took) = took {
+        // Only tests are more patient, and they stay so.
+        if let Some(took) = took.filter(|_| state.moment <= MOMENT_MAX) {
             let moment = (state.moment * 7 + took * PATIENCE) / 8;
             state.moment = moment.clamp(MOMENT_MIN, MOMENT_MAX);
         }

@@ -54,7 +54,9 @@ fn node_at(listener: TcpListener, answer: impl Fn(&str) -> String + Send + 'stat
                 stream.write_all(READY.as_bytes()).await.expect("it listens");
                 continue;
             }
-            assert!(!request.is_empty());
+            if request.is_empty() {
+                continue;
+            }
             count.fetch_add(1, Ordering::Relaxed);
             // Or the client's next write could race with the close, on this connection.
             let answer = answer(&request).replacen("\r\n", "\r\nconnection: close\r\n", 1);

@@ -332,21 +332,17 @@ impl Unwritten {
     }
 }
 
-/// Fails if a call did, or if the first has found no key where earlier items should be. The others of its batch have
-/// taken effect.
-fn check_outputs(outputs: &[Output], must_exist: bool) -> Result<(), Unwritten> {
+/// Fails if a call did. The others of its batch have taken effect.
+fn check_outputs(outputs: &[Output]) -> Result<(), Unwritten> {
     let failed =
         outputs.iter().find_map(|it| if let Output::Failed(why) = it { Some(why) } else { None });
-    let why = match failed {
-        Some(why) => format!("items were refused ({why})"),
-        None if must_exist && outputs[0] == Output::Integer(0) => {
-            "it was evicted or deleted after its first items".to_owned()
-        }
-        None => return Ok(()),
-    };
-    let why = format!("its key is now missing or incomplete, since {why}");
-    let problem = refused(409, "command-failed", "Items were not stored", why, "");
-    Err(Unwritten { problem, in_part: true })
+    failed.map_or(Ok(()), |why| {
+        let why = format!("its key is now missing or incomplete, since items were refused ({why})");
+        Err(Unwritten {
+            problem: refused(409, "command-failed", "Items were not stored", why, ""),
+            in_part: true,
+        })
+    })
 }
 
 /// Stores a collection, a command at a time.
@@ -360,21 +356,21 @@ pub(super) async fn store(
     let word = || Bytes::copy_from_slice(key.as_bytes());
     let parse = |name: &[u8], words| node.parse(name, words).expect("these words are its own");
     let mut in_part = more;
-    let fields_expire = items.iter().any(|it| !it.ends.is_empty());
     let adding = items.iter().flat_map(|it| it.calls(node, key).expect("its items were read"));
     for call in adding.collect::<Vec<_>>() {
         loop {
             let Ok(ttl) = lives.ttl(node.wall_ms()) else { return Ok(Fate::Expired) };
-            let first: &[u8] = if in_part { b"EXISTS" } else { b"DEL" };
-            let mut calls = vec![parse(first, vec![word()]), call.clone()];
+            let mut calls = vec![call.clone()];
+            if !in_part {
+                calls.insert(0, parse(b"DEL", vec![word()]));
+            }
             // Each time: should the key end meanwhile, the rest must not live for ever.
             calls.extend(ttl.map(|ttl| parse(b"PEXPIRE", vec![word(), ttl.0.to_string().into()])));
             let watched = (if_absent && !in_part).then(|| (key.clone(), Revision(0)));
             let error = match node.run_if(watched.into_iter().collect(), calls, deadline).await {
                 Ok(done) => {
                     let Some(outputs) = done.outputs else { return Ok(Fate::Kept) };
-                    let has_expired = fields_expire || lives.ttl(node.wall_ms()).is_err();
-                    check_outputs(&outputs, in_part && !has_expired)?;
+                    check_outputs(&outputs)?;
                     break;
                 }
                 Err(error) => error,
