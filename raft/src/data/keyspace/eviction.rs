@@ -87,7 +87,7 @@ impl Keyspace {
         for namespace in (0..self.namespaces.activity().len()).map(Some).chain([None]) {
             // There is room for these, so they join the main part.
             let (uses, keys) = self.uses_mut(namespace);
-            uses.small.remove(0..uses.small.len().saturating_sub(2 * keys / SMALL_PART));
+            uses.small.remove(0..uses.small.len().saturating_sub(2 * keys.div_ceil(SMALL_PART)));
         }
     }
 
@@ -123,10 +123,7 @@ impl Keyspace {
         } else if order == Order::S3Fifo {
             let small = self.evict_unused_new(goal, before, changes);
             let rest = Goal { keys_max: goal.keys_max - small, ..*goal };
-            let main = self.evict_drawn(&rest, before, changes);
-            let (uses, keys) = self.uses_mut(goal.namespace);
-            uses.age_main(main, keys);
-            u64::from(small) + main
+            u64::from(small) + self.evict_drawn(&rest, before, changes)
         } else {
             self.evict_drawn(goal, before, changes)
         };
@@ -178,7 +175,7 @@ impl Keyspace {
     fn evict_unused_new(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) -> u32 {
         let (uses, keys) = self.uses_mut(goal.namespace);
         let small = uses.small.clone();
-        let due = small.len().saturating_sub(keys / SMALL_PART).min(goal.keys_max as usize);
+        let due = small.len().saturating_sub(keys.div_ceil(SMALL_PART)).min(goal.keys_max as usize);
         let (mut taken, mut evicted) = (0, 0);
         for key in small.range(0..due) {
             if !self.is_over(goal) {
@@ -186,8 +183,10 @@ impl Keyspace {
             }
             taken += 1;
             let hash = hash(key.bytes());
-            if self.uses_mut(goal.namespace).0.of(hash) == 0
-                && let Some(stored) = self.stored.get(key.bytes()).cloned()
+            let (uses, _) = self.uses_mut(goal.namespace);
+            if 0 < uses.of(hash) {
+                uses.note_promotion(keys);
+            } else if let Some(stored) = self.stored.get(key.bytes()).cloned()
                 && stored.revision() <= before
                 && self.may_evict(goal, &stored)
             {

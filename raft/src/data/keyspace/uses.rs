@@ -4,7 +4,7 @@
 //!              a use        counts decay
 //!   lfu        one more     by half, as keys are used
 //!   lru        15           by one, as keys are used
-//!   s3-fifo    one more     by half, as keys leave the main part
+//!   s3-fifo    one more     by half, as keys earn a place in the main part
 //! ```
 //!
 //! [S3-FIFO](https://doi.org/10.1145/3600006.3613147) has three queues:
@@ -32,7 +32,7 @@ const FIFO_COUNTERS_PER_KEY: usize = 24;
 const HALVED_AFTER: u64 = 16;
 /// LRU: times that all counts are lowered while each key that is stored is used once.
 const LOWERED_TIMES: u64 = 2;
-/// S3-FIFO: times that a sketch decays while as many keys are evicted as are stored.
+/// S3-FIFO: times that a sketch decays while as many keys are promoted, or become ghosts, as are stored.
 const FIFO_DECAYS: u64 = 4;
 /// Decays after which a ghost is forgotten.
 const GHOST_DECAYS: u8 = 3;
@@ -96,10 +96,13 @@ impl Uses {
     pub(super) fn note_write(&mut self, event: &Event, keys: usize) {
         let Effect::Put { created, .. } = event.effect else { return };
         let hash = hash(event.key.as_bytes());
-        if !created {
-            self.add(Order::S3Fifo, [hash].into_iter(), keys, 0);
-        } else if self.ghosts.of(hash) == 0 {
+        if created && self.ghosts.of(hash) == 0 {
             self.small.push(event.key.as_bytes());
+        } else if created {
+            self.note_promotion(keys);
+        } else if 0 < self.of(hash) || !event.operation.contains("EXPIRE") {
+            // Collections get their first time to live by a second command.
+            self.add(Order::S3Fifo, [hash].into_iter(), keys, 0);
         }
     }
 
@@ -110,8 +113,8 @@ impl Uses {
         self.ghosts.age(1, keys as u64 / FIFO_DECAYS, Decay::Decrement);
     }
 
-    /// S3-FIFO: so many keys were evicted from the main part.
-    pub(super) fn age_main(&mut self, evicted: u64, keys: usize) {
-        self.counts.age(evicted, keys as u64 / FIFO_DECAYS, Decay::Halve);
+    /// S3-FIFO: a key has earned its place in the main part. Those that merely spill into it, in a burst, age nobody.
+    pub(super) fn note_promotion(&mut self, keys: usize) {
+        self.counts.age(1, keys as u64 / FIFO_DECAYS, Decay::Halve);
     }
 }

@@ -14,7 +14,9 @@ use crate::types::{LogTime, Revision};
 
 fn stored(number: u64, revision: u64) -> Stored {
     let deadline = Some(LogTime(number % 7));
-    Stored::new(&key(&format!("k{number}")), &value("v"), Revision(revision), deadline)
+    // Half of them differ only behind what branches compare first.
+    let prefix = if number.is_multiple_of(2) { "k" } else { "a long, common prefix" };
+    Stored::new(&key(&format!("{prefix}{number}")), &value("v"), Revision(revision), deadline)
 }
 
 /// Checks invariants 1 to 4 of a subtree, whose places lie within these bounds. Returns how many
@@ -43,7 +45,7 @@ fn check<O: Order>(
             assert!(!is_root || 2 <= members, "a root with one child");
             let mut depths = Vec::new();
             let mut total = 0;
-            for (at, Child { from, node, usage }) in children.iter().enumerate() {
+            for (at, Child { from, node, usage, .. }) in children.iter().enumerate() {
                 let low = if at == 0 { low } else { Bound::Included(&**from) };
                 let next = children.get(at + 1);
                 let high = next.map_or(high, |next| Bound::Excluded(&*next.from));

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::command::call::{Batch, Call};
 use crate::command::codec::tests::{key, slots, value};
 use crate::command::eviction::{Eviction, Order, Policy};
 use crate::command::{Command, Condition, Entry};
+use crate::data::Operation;
 use crate::data::keyspace::uses::{Uses, hash};
 use crate::state::State;
 use crate::state::content::Loader;
@@ -123,7 +125,34 @@ fn s3_fifo_keeps_keys_that_are_read_or_come_back() {
     assert!(has(&state, 3_000) && has(&state, 3_001));
     let left = (1_000..2_500).filter(|number| has(&state, *number)).count();
     assert!(1_450 <= left, "a scan has left {left} of 1,500 older keys");
-    assert!(state.keyspace.uses().small.len() as u64 <= state.keys() / 25);
+    assert!(state.keyspace.uses().small.len() as u64 <= state.keys() / 20);
+}
+
+#[test]
+fn s3_fifo_keeps_the_hot_keys_of_a_small_cache_in_bursts() {
+    let mut state = state();
+    for burst in 0..60 {
+        let reads: &[u64] = if burst == 1 { &[0, 1, 2, 0, 1, 2] } else { &[] };
+        let puts = (8 * burst..8 * burst + 8).map(|number| put(number, None));
+        let mut entry = entry(2, Policy::AllKeysS3Fifo, reads, puts.collect());
+        entry.eviction.as_mut().expect("it has one").bytes_max = 4_000;
+        state.apply(&entry);
+    }
+    assert!((0..3).all(|number| has(&state, number)));
+}
+
+#[test]
+fn s3_fifo_takes_a_first_expire_for_no_use() {
+    let mut state = state();
+    let mut uses_after = |name: &str, word: &'static str| {
+        let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
+        let calls = vec![Call { operation, words: vec!["k".into(), word.into()] }];
+        let batch = Batch { calls, output_bytes_max: 100, looks_max: 100, ..Batch::default() };
+        state.apply(&entry(2, Policy::AllKeysS3Fifo, &[], vec![Command::Run(batch.into())]));
+        state.keyspace.uses().of(hash(b"k"))
+    };
+    let steps = [("SADD", "a"), ("EXPIRE", "60"), ("SADD", "b"), ("EXPIRE", "90")];
+    assert_eq!(steps.map(|(name, word)| uses_after(name, word)), [0, 0, 1, 2]);
 }
 
 #[test]
