@@ -356,14 +356,15 @@ pub(super) async fn store(
     let word = || Bytes::copy_from_slice(key.as_bytes());
     let parse = |name: &[u8], words| node.parse(name, words).expect("these words are its own");
     let mut in_part = more;
+    // All earlier fields of a hash may have expired, while later ones live.
+    let may_be_empty =
+        items.iter().any(|it| it.kind == Kind::Hash && (more || !it.ends.is_empty()));
     let adding = items.iter().flat_map(|it| it.calls(node, key).expect("its items were read"));
     for call in adding.collect::<Vec<_>>() {
         loop {
             let Ok(ttl) = lives.ttl(node.wall_ms()) else { return Ok(Fate::Expired) };
-            let mut calls = vec![call.clone()];
-            if !in_part {
-                calls.insert(0, parse(b"DEL", vec![word()]));
-            }
+            let first: &[u8] = if in_part { b"EXISTS" } else { b"DEL" };
+            let mut calls = vec![parse(first, vec![word()]), call.clone()];
             // Each time: should the key end meanwhile, the rest must not live for ever.
             calls.extend(ttl.map(|ttl| parse(b"PEXPIRE", vec![word(), ttl.0.to_string().into()])));
             let watched = (if_absent && !in_part).then(|| (key.clone(), Revision(0)));
@@ -371,6 +372,16 @@ pub(super) async fn store(
                 Ok(done) => {
                     let Some(outputs) = done.outputs else { return Ok(Fate::Kept) };
                     check_outputs(&outputs)?;
+                    if in_part && !may_be_empty && outputs[0] == Output::Integer(0) {
+                        // It has expired, or was evicted or deleted: its later items must not pass for all of it.
+                        let unchanged = vec![(key.clone(), done.facts.applied)];
+                        let removed = node
+                            .run_if(unchanged, vec![parse(b"DEL", vec![word()])], deadline)
+                            .await;
+                        return removed
+                            .map(|_| Fate::Expired)
+                            .map_err(|error| Unwritten::by(&error, node, true));
+                    }
                     break;
                 }
                 Err(error) => error,
