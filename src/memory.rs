@@ -16,7 +16,7 @@ const CLIENTS_PART: u64 = 4;
 /// More than that they do not need.
 const CLIENTS_BYTES_MAX: u64 = 1 << 30;
 /// What a connection is counted with, besides large requests.
-const CONNECTION_BYTES: u64 = 32 << 10;
+const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
 const REQUESTS_PART: u64 = 16;
 /// Most bytes of large Redis commands, without a limit.
@@ -126,7 +126,7 @@ mod tests {
             (memory.connections_max(), memory.http.bytes >> 20, memory.redis.bytes >> 20)
         };
         assert_eq!(parts(None), (u32::MAX, 1_024, 128));
-        assert_eq!(parts(Some(2 << 30)), (8_192, 32, 32));
-        assert_eq!(parts(Some(64 << 20)), (256, 16, 16));
+        assert_eq!(parts(Some(2 << 30)), (4_096, 32, 32));
+        assert_eq!(parts(Some(64 << 20)), (128, 16, 16));
     }
 }

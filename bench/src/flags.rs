@@ -140,8 +140,11 @@ impl Flags {
             }
         };
         let (ca, cert) = (globals.ca.as_deref(), globals.cert.as_deref());
-        let wants_tls =
-            ca.or(cert).is_some() || self.named.iter().any(|it| it.starts_with("https://"));
+        let wants_tls = ca.or(cert).is_some()
+            || self
+                .named
+                .iter()
+                .any(|it| it.starts_with("https://") || it.starts_with("rediss://"));
         let tls = wants_tls.then(|| read_tls(ca, cert)).transpose()?;
         let target = Target::find(&self.named, defaults, tls.as_ref(), self.route, &load.shape)?;
         let is_live = !globals.quiet && std::io::stderr().is_terminal();

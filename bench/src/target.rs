@@ -93,7 +93,7 @@ pub(crate) fn read_tls(
 }
 
 fn without_scheme(url: &str) -> &str {
-    url.trim_start_matches("http://").trim_start_matches("https://")
+    url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 
 /// Sends a request, and returns what `parse` finds in the answer.

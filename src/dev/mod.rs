@@ -75,8 +75,8 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 
-    /// Node n listens at this port + n for clients, + 100 + n for peers and + 200 + n for Redis clients
-    /// [default: 7300]
+    /// Node n listens at this port + n for clients, + 100 + n for peers, and + 200 + n and + 300 + n for Redis
+    /// clients [default: 7300]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     base_port: Option<u16>,
 

@@ -148,9 +148,7 @@ impl App {
         let for_user = login.as_ref().map(|it| Self { node: it.node.clone(), ..self.clone() });
         let app = for_user.as_ref().unwrap_or(self);
         if route.need != Need::Admin {
-            // An import is read piece by piece, for as long as it takes.
-            let pool = Some(&self.capacity.memory.http).filter(|_| route.name != "import");
-            let upload = pool.and_then(|pool| Upload::meter(request.body_mut(), pool));
+            let upload = Upload::meter(request.body_mut(), route.name, &self.capacity.memory.http);
             // The node checks each key.
             let handled = route.answer(app, asker, request).await;
             return upload.map_or(Ok(()), Upload::finish).and(handled);

@@ -39,9 +39,15 @@ struct Metered {
 
 impl Upload {
     /// Has a body take its memory from `pool`, unless it is known to be small. One of unknown length counts as the
-    /// largest value.
-    pub(super) fn meter(body: &mut Body, pool: &Pool) -> Option<Self> {
-        let bytes = body.size_hint().upper().unwrap_or(limits::VALUE_BYTES_MAX as u64);
+    /// longest that its route may take.
+    pub(super) fn meter(body: &mut Body, route: &str, pool: &Pool) -> Option<Self> {
+        let bytes_max = match route {
+            // It is read piece by piece, for as long as it takes.
+            "import" => return None,
+            "put" => limits::VALUE_BYTES_MAX as u64,
+            _ => REQUEST_BYTES_MAX,
+        };
+        let bytes = body.size_hint().upper().unwrap_or(bytes_max);
         if bytes <= SMALL_BYTES {
             return None;
         }
@@ -119,13 +125,13 @@ mod tests {
             if is_chunked {
                 body = Body::from_stream(body.into_data_stream());
             }
-            let upload = Upload::meter(&mut body, &memory.http);
+            let upload = Upload::meter(&mut body, "batch", &memory.http);
             (
                 read(body, bytes, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await.is_ok(),
                 upload,
             )
         };
-        let held = [send(8 << 20, false).await, send(8 << 20, false).await];
+        let held = [send(8 << 20, false).await, send(100_000, true).await];
         assert_eq!(memory.requests_bytes(), 16 << 20);
         for is_chunked in [false, true] {
             assert!(send(1_000, is_chunked).await.0);

@@ -39,8 +39,8 @@ use tokio::time::{Instant, sleep};
 
 use super::port::Port;
 
-/// Most places in all lines: a client has one for each key that it waits for.
-const PLACES_MAX: usize = 100_000;
+/// Most places in all lines, for each connection that the port may have: a client has one for each key that it waits for.
+const PLACES_PER_CONNECTION: usize = 10;
 /// Time between two looks where no replica here hears of changes, or nobody answers.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a watch looks anyway: its replica may have moved to another node.
@@ -139,7 +139,7 @@ impl Place {
     /// Gets in line.
     pub(super) fn new(port: &Arc<Port>, wait: &Wait) -> Result<Self, Failure> {
         let mut all = port.lines.all();
-        if PLACES_MAX < all.places + wait.awaited.len() {
+        if PLACES_PER_CONNECTION * (port.clients_max as usize) < all.places + wait.awaited.len() {
             return Err("ERR clients of this node wait for too many keys already".into());
         }
         all.last += 1;
