@@ -198,8 +198,13 @@ impl Held {
         waited
     }
 
+    /// Until the next [`Held::note`] its command waits for the cluster: it is not the client that is slow.
+    pub(super) fn excuse(&self) {
+        self.clients.holds(&self.client, 0 < self.answers_units());
+    }
+
     /// Notes whether others would have more if this client went.
-    fn note(&self) {
+    pub(super) fn note(&self) {
         let holds = self.command.is_some() || 0 < self.answers_units();
         self.clients.holds(&self.client, holds);
     }
@@ -278,6 +283,20 @@ mod tests {
             silent.remove(0);
         });
         assert!((HOLD_MIN..2 * HOLD_MIN).contains(&waited), "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_waits_for_the_cluster_is_not_cut_off() {
+        let port = Port::new();
+        let mut clients = [port.enter(), port.enter()];
+        for client in &mut clients {
+            assert_eq!(client.receive(MIB).await, Ok(()));
+        }
+        clients[0].excuse();
+        tokio::time::advance(2 * HOLD_MIN).await;
+        port.clients.cut_slowest(2, HOLD_MIN);
+        let is_cut = |held: &Held| held.client.cut_off().now_or_never().is_some();
+        assert_eq!(clients.each_ref().map(is_cut), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]

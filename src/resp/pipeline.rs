@@ -164,6 +164,7 @@ impl Pipeline {
         held: &mut Held,
     ) -> Result<(), NoRoom> {
         let mut groups = self.next_groups(port);
+        held.excuse();
         let done = if groups.len() == 1 {
             // As it is most often.
             let group = groups.pop().expect("there is one");
@@ -171,6 +172,7 @@ impl Pipeline {
         } else {
             join_all(groups.into_iter().map(|it| it.carry_out(port, sender))).await
         };
+        held.note();
         self.settle(done, port, held)
     }
 
