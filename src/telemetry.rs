@@ -243,6 +243,14 @@ mod tests {
         }
     }
 
+    /// Waits until all is written. Unlike `finish`, also while the queue is full.
+    fn drain(log_writer: &LogWriter) {
+        let (waiting, written) = sync_channel(1);
+        let last = Line { text: Vec::new(), waiting: Some(waiting) };
+        log_writer.queue.send(last).expect("the thread runs");
+        written.recv().expect("the thread runs");
+    }
+
     #[test]
     fn a_word_that_is_no_level_silences_nothing() {
         for (typed, expected) in [
@@ -262,11 +270,11 @@ mod tests {
         let output = Output::default();
         let log_writer = LogWriter::start(output.clone());
         log_writer.say(b"one\n");
-        log_writer.finish();
+        drain(&log_writer);
         output.is_full.store(true, Ordering::Relaxed);
         log_writer.say(b"two\n");
         log_writer.say(b"three\n");
-        log_writer.finish();
+        drain(&log_writer);
         output.is_full.store(false, Ordering::Relaxed);
         let mut error = Event { log_writer: &log_writer, is_error: true };
         error.write_all(b"four\n").expect("it takes all");
@@ -285,12 +293,9 @@ mod tests {
                 .expect("it takes all");
         }
         drop(still);
-        while output.text().is_empty() || log_writer.state.is_stuck.load(Ordering::Relaxed) {
-            std::thread::yield_now();
-        }
-        log_writer.finish();
+        drain(&log_writer);
         log_writer.say(b"last\n");
-        log_writer.finish();
+        drain(&log_writer);
         let text = output.text();
         assert!(text.contains("lines are missing here") && text.ends_with("last\n"), "{text}");
     }

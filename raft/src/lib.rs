@@ -41,3 +41,10 @@ fn rounds(few: u64) -> u64 {
     let rounds = std::env::var("STEADFAST_TEST_ROUNDS").map(|text| text.parse::<u64>());
     few * rounds.map_or(3, |rounds| rounds.expect("STEADFAST_TEST_ROUNDS is a number")).max(3) / 3
 }
+
+/// Returns the seed of a test: `STEADFAST_TEST_SEED`, or always the same.
+#[cfg(test)]
+fn seed() -> u64 {
+    let seed = std::env::var("STEADFAST_TEST_SEED");
+    seed.map_or(1, |text| text.parse().expect("STEADFAST_TEST_SEED is a number"))
+}

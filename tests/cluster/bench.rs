@@ -24,7 +24,7 @@ fn bench(arguments: &str) -> Command {
 
 #[test]
 fn bench_gets_right_answers_by_each_protocol_and_route() {
-    let mut dev = Dev::start(&[]);
+    let mut dev = Dev::start_steady();
     dev.up();
     for (how, ports) in [
         ("http --route any", 0),

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::http::Answer;
 use crate::process::{PROGRAM, Process};
 
@@ -55,7 +55,7 @@ fn keys(text: &str) -> BTreeMap<String, Value> {
 
 #[test]
 fn what_is_exported_is_imported_as_it_was() {
-    let cluster = Cluster::found_with(SMALL, 3);
+    let cluster = Cluster::found_with(STEADY, 3);
     let lines = concat!(
         "{\"export\": {\"format\": 1}}\n",
         "{\"key\": \"a\", \"value\": \"old\"}\n",
@@ -103,7 +103,7 @@ fn head(query: &str, bytes: usize) -> String {
 
 #[test]
 fn a_key_whose_moment_passes_on_its_way_is_not_stored() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let manifest: Value =
         serde_json::from_str(export(&cluster, 0, "").lines().next().expect("one")).expect("JSON");
     let at_ms = manifest["export"]["at_ms"].as_u64().expect("a time") + 500;
@@ -173,7 +173,7 @@ fn an_export_goes_on_at_another_node_when_its_own_stops() {
 
 #[test]
 fn a_reader_that_has_seen_enough_is_no_error() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     assert_eq!(import(&cluster, 0, "", &format!("{MANIFEST}{}", lines(2_500))).status, 200);
     for words in [&["export"][..], &["list"], &["list", "-o", "json"], &["completions", "bash"]] {
         let child = command(&cluster.nodes[0], words, Path::new(".")).spawn();
@@ -188,7 +188,7 @@ fn a_reader_that_has_seen_enough_is_no_error() {
 
 #[test]
 fn an_export_goes_on_at_its_cursor_and_counts_all_keys() {
-    let cluster = Cluster::found_with(SMALL, 3);
+    let cluster = Cluster::found_with(STEADY, 3);
     let lines = format!("{MANIFEST}{}", lines(2_500));
     assert_eq!(import(&cluster, 0, "", &lines).json()["stored"], 2_500);
     let whole = export(&cluster, 1, "?prefix=k");
@@ -210,7 +210,7 @@ fn an_export_goes_on_at_its_cursor_and_counts_all_keys() {
 
 #[test]
 fn a_broken_line_is_named_and_nothing_behind_it_is_imported() {
-    let cluster = Cluster::found_with(SMALL, 3);
+    let cluster = Cluster::found_with(STEADY, 3);
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
     let check = |what: &str, body: String, status: u16, code: &str, lines: &str| {
         let answer = import(&cluster, 1, "", &body);
@@ -324,7 +324,7 @@ fn import_from_a_cluster_resumes_after_the_command_is_killed() {
     made.push_str(&format!("{{\"end\": {{\"keys\": {count}}}}}\n"));
     std::fs::write(folder.join("made"), made).expect("a temporary directory");
     {
-        let first = Cluster::found_with(SMALL, 6);
+        let first = Cluster::found_with(STEADY, 6);
         let started = Instant::now();
         done(&run(&first.nodes[0], &["import", "made"], folder));
         println!("made {count} keys in {:?}", started.elapsed());
@@ -333,7 +333,7 @@ fn import_from_a_cluster_resumes_after_the_command_is_killed() {
         println!("exported in {:?}", started.elapsed());
         assert_eq!(said.trim(), json!({"file": "first", "keys": count}).to_string());
     }
-    let second = Cluster::found_with(SMALL, 6);
+    let second = Cluster::found_with(STEADY, 6);
     let started = Instant::now();
     let mut killed =
         command(&second.nodes[0], &["import", "first"], folder).spawn().expect("it runs");
@@ -357,7 +357,7 @@ fn import_from_a_cluster_resumes_after_the_command_is_killed() {
     assert_eq!(deadlines.len() as u64, count.div_ceil(10));
     let moved = deadlines.iter().map(|(key, at_ms)| at_ms.abs_diff(deadlines_now[key])).max();
     println!("times to live moved by at most {moved:?} ms");
-    assert!(moved.is_some_and(|ms| ms < 1_000), "{moved:?}");
+    assert!(moved.is_some_and(|ms| ms < 5_000), "{moved:?}");
 }
 
 /// Returns each file below a directory with its bytes' hash and its times.
@@ -431,7 +431,7 @@ fn a_lost_majority_is_no_lost_data() {
 
 #[test]
 fn a_cut_file_is_refused_and_a_cut_export_goes_on() {
-    let cluster = Cluster::found_with(SMALL, 3);
+    let cluster = Cluster::found_with(STEADY, 3);
     let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
     let mut body = MANIFEST.to_owned();

@@ -9,7 +9,7 @@ use steadfast_cli::client::kv::{Condition, Consistency};
 use steadfast_cli::client::list::Listing;
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 
 #[expect(dead_code, reason = "its main is for whoever runs it by itself")]
 #[path = "../../cli/examples/compare_and_swap.rs"]
@@ -86,7 +86,7 @@ fn routing_table_names_leaders_even_without_majority() {
 
 #[test]
 fn limits_are_those_that_are_met() {
-    let cluster = Cluster::found(&format!("{SMALL}memory_max = \"5MiB\"\n"));
+    let cluster = Cluster::found(&format!("{STEADY}memory_max = \"5MiB\"\n"));
     let limits = cluster.client(0).send("GET", "/v1/limits", &[], b"").expect("an answer").json();
     assert_eq!(limits["memory_bytes_max"], 5 << 20);
     // Clients and balancers keep idle connections for 60 s, and must be those who close them.
@@ -101,7 +101,7 @@ fn limits_are_those_that_are_met() {
 
 #[test]
 fn a_client_that_knows_one_node_goes_to_every_leader() {
-    let cluster = Cluster::found_with(SMALL, SHARDS);
+    let cluster = Cluster::found_with(STEADY, SHARDS);
     all_led(&cluster);
     let requests = |node: usize, status: u16| {
         let name = format!(
@@ -268,7 +268,7 @@ fn counter_has_acknowledged_increments_and_perhaps_unknown_ones() {
 
 #[test]
 fn a_session_reads_its_own_writes_at_any_node() {
-    let cluster = Cluster::found_with(SMALL, SHARDS);
+    let cluster = Cluster::found_with(STEADY, SHARDS);
     all_led(&cluster);
     wait(async {
         let mut session = read_your_writes::Session::default();
@@ -284,7 +284,7 @@ fn a_session_reads_its_own_writes_at_any_node() {
 
 #[test]
 fn every_call_of_the_example_succeeds() {
-    let cluster = Cluster::found_with(SMALL, SHARDS);
+    let cluster = Cluster::found_with(STEADY, SHARDS);
     all_led(&cluster);
     let client = client(&cluster, 0).routed();
     wait(async {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use steadfast_cli::api::routing::Routing;
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::process::PROGRAM;
 
 /// Shards of these clusters.
@@ -91,7 +91,7 @@ fn a_node_that_stands_still_costs_a_command_a_moment() {
 
 #[test]
 fn the_curl_command_of_a_request_stores_the_same_bytes() {
-    let cluster = Cluster::found_with(SMALL, SHARDS);
+    let cluster = Cluster::found_with(STEADY, SHARDS);
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
     let long = "it's 100% @long\n".repeat(20_000).into_bytes();
     for value in [&b""[..], b"@file", b"a\nb\n", b"-x", b"it's $HOME `id`", &every_byte, &long] {
@@ -114,7 +114,7 @@ fn the_curl_command_of_a_request_stores_the_same_bytes() {
 
 #[test]
 fn any_number_of_keys_is_stored_read_and_deleted() {
-    let cluster = Cluster::found_with(SMALL, SHARDS);
+    let cluster = Cluster::found_with(STEADY, SHARDS);
     let names: Vec<_> = (0..1_500).map(|n| format!("k{n}")).collect();
     let lines =
         names.iter().map(|key| format!("{{\"put\":{{\"key\":\"{key}\",\"value\":\"v\"}}}}\n"));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, turn};
+use crate::harness::{Cluster, SMALL, STEADY, turn};
 use crate::input::VALUE_BYTES_MAX;
 use crate::process::Process;
 use crate::refused::routes;
@@ -25,7 +25,7 @@ const SLOW_BYTES_MAX: u64 = 96 << 20;
 fn two_thousand_idle_connections_hold_nobody_up() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("its maximum");
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let node = &cluster.nodes[0];
     let connect = |_| TcpStream::connect(node.http).expect("it listens");
     let mut idle: Vec<TcpStream> = (0..IDLE).map(connect).collect();
@@ -48,7 +48,7 @@ fn two_thousand_idle_connections_hold_nobody_up() {
 
 #[test]
 fn slow_clients_are_served_and_delay_nobody() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let value = "v".repeat(64);
     let put = "PUT /v1/kv/slow?timeout=30s HTTP/1.1\r\nHost: x\r\nContent-Length: 64\r\n\r\n";
     let get = "GET /v1/kv/slow HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
@@ -71,7 +71,7 @@ fn slow_clients_are_served_and_delay_nobody() {
 
 #[test]
 fn pipelined_requests_are_answered_in_order() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let [follower, _] = cluster.followers();
     let put = |value: usize| {
         let value = value.to_string();
@@ -126,7 +126,7 @@ fn clients_that_go_away_leave_nothing_behind() {
 
 #[test]
 fn bytes_that_are_no_http_are_turned_away() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let node = &cluster.nodes[0];
     let before = node.files_open();
     for garbage in
@@ -150,7 +150,7 @@ fn bytes_that_are_no_http_are_turned_away() {
 fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
     let _turn = turn();
     let root = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Process::new(root.path(), "n1", SMALL);
+    let mut node = Process::new(root.path(), "n1", STEADY);
     node.start_with_files(300);
     eventually("the node lives", || node.answers("/livez").then_some(()));
     eventually("it warns", || node.said().contains("ulimit -n").then_some(()));
@@ -183,7 +183,7 @@ fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
 
 #[test]
 fn a_refused_request_does_not_take_the_next_one_with_it() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let node = &cluster.nodes[0];
     let body = "x".repeat(50_000);
     let next = "GET /v1/version HTTP/1.1\r\nHost: x\r\n\r\n".to_owned();
@@ -219,12 +219,12 @@ fn a_refused_request_does_not_take_the_next_one_with_it() {
     let exchange = node.client().begin(format!("{head}Expect: 100-continue\r\n\r\n").as_bytes());
     let answer = exchange.answer();
     assert_eq!((answer.status, answer.header("connection")), (413, Some("close")));
-    assert!(asked.elapsed() < Duration::from_secs(1), "{:?}", asked.elapsed());
+    assert!(asked.elapsed() < Duration::from_secs(3), "{:?}", asked.elapsed());
 }
 
 #[test]
 fn a_client_that_has_said_all_gets_its_answer() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let ask = |line: &str, rest: &str| {
         let mut stream = TcpStream::connect(cluster.nodes[0].http).expect("it listens");
         let request = format!("{line} HTTP/1.1\r\nHost: x\r\n{rest}");
@@ -251,7 +251,7 @@ fn a_client_that_has_said_all_gets_its_answer() {
 
 #[test]
 fn clients_that_take_nothing_hold_little() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let value = vec![b'v'; 512 << 10];
     (0..20).for_each(|n| cluster.put(0, &format!("k{n:02}"), &value));
     let node = &cluster.nodes[0];

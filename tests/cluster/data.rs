@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::http::Answer;
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -16,7 +16,7 @@ fn post(cluster: &Cluster, node: usize, target: &str, body: &Value) -> Answer {
 
 #[test]
 fn numbers_are_counted_at_any_node_and_bounds_hold() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let mut threads = Vec::new();
     for node in 0..3 {
         let mut client = cluster.client(node);
@@ -62,7 +62,7 @@ fn numbers_are_counted_at_any_node_and_bounds_hold() {
 
 #[test]
 fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
-    let cluster = Cluster::found_with(SMALL, 3);
+    let cluster = Cluster::found_with(STEADY, 3);
     let txn = |node, body: Value| post(&cluster, node, "/v1/txn", &body);
     let both = json!([
         {"put": {"key": "{a}x", "value": "1"}}, {"put": {"key": "{a}y", "value": "2", "ttl": "1h"}}
@@ -126,7 +126,7 @@ fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
 
 #[test]
 fn many_keys_are_written_and_read_at_once_wherever_they_are() {
-    let cluster = Cluster::found_with(SMALL, 4);
+    let cluster = Cluster::found_with(STEADY, 4);
     let puts: Vec<_> = (0..1_000)
         .map(|i| json!({"put": {"key": format!("k{i}"), "value": format!("{i}")}}))
         .collect();
@@ -219,7 +219,7 @@ fn batch_checks_conditions_and_reports_each_operation() {
 
 #[test]
 fn full_answer_omits_all_later_values_of_the_slot() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     // Fifteen fit, and leave some room.
     let value = vec![b'v'; (1 << 20) - 100];
     let mut keys: Vec<_> = (0..16).map(|i| format!("{{s}}{i}")).collect();
@@ -234,7 +234,7 @@ fn full_answer_omits_all_later_values_of_the_slot() {
 
 #[test]
 fn full_answer_marks_items_that_can_be_asked_for_again() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let value = vec![b'v'; 1 << 20];
     let keys: Vec<_> = (0..20).map(|i| format!("k{i}")).collect();
     keys.iter().for_each(|key| cluster.put(0, key, &value));
@@ -311,7 +311,7 @@ fn a_list_has_every_key_once_in_order_while_a_leader_dies() {
 
 #[test]
 fn a_list_shows_values_and_lives_and_no_key_that_is_gone() {
-    let mut cluster = Cluster::found_with(SMALL, 3);
+    let mut cluster = Cluster::found_with(STEADY, 3);
     let ops = json!({"ops": [
         {"put": {"key": "b", "value": "2", "ttl": "1h"}},
         {"put": {"key": "a", "value": "1"}},
@@ -367,7 +367,7 @@ fn every_node_reads_the_latest_write_in_its_own_replica() {
 
 #[test]
 fn requests_mean_what_other_programs_mean_by_them() {
-    let cluster = Cluster::found(&format!("{SMALL}memory_max = \"8MiB\"\n"));
+    let cluster = Cluster::found(&format!("{STEADY}memory_max = \"8MiB\"\n"));
     let send = |method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]| {
         cluster.client(1).send(method, target, headers, body).expect("an answer")
     };

@@ -39,6 +39,12 @@ impl Dev {
         Self::start_with(turn(), flags, Stdio::null(), &[])
     }
 
+    /// The same for tests that count on their leaders: a machine that stalls causes no election.
+    pub(crate) fn start_steady() -> Self {
+        let timers = [("STEADFAST_ELECTION_MS_MIN", "2000"), ("STEADFAST_ELECTION_MS_MAX", "2500")];
+        Self::start_with(turn(), &[], Stdio::null(), &timers)
+    }
+
     fn start_with(turn: Turn, flags: &[&str], stdin: Stdio, env: &[(&str, &str)]) -> Self {
         let base_port = free_base();
         Self::start_at(turn, base_port, flags, stdin, env)

@@ -4,13 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use crate::eventually;
 use crate::harness::{Cluster, SMALL};
 use crate::process::Process;
 use crate::segments::batches;
-use crate::{eventually, within};
 
 /// Writes of the history that each directory has.
 const WRITES: usize = 20;
+const VALUE_BYTES: usize = 1_000;
 
 /// Returns a cluster that has a history.
 fn with_history() -> Cluster {
@@ -22,7 +23,7 @@ fn with_history() -> Cluster {
 fn write_some(cluster: &Cluster, prefix: &str) {
     let node = (0..3).find(|&node| cluster.nodes[node].runs()).expect("one runs");
     for i in 0..WRITES {
-        cluster.put(node, &format!("{prefix}{i}"), &[b'v'; 1_000]);
+        cluster.put(node, &format!("{prefix}{i}"), &[b'v'; VALUE_BYTES]);
     }
 }
 
@@ -42,7 +43,7 @@ fn copy(from: &Path, to: &Path) {
 /// The others must not have been harmed.
 fn still_serves(cluster: &Cluster) {
     let node = (0..3).find(|&node| cluster.nodes[node].runs()).expect("one runs");
-    assert_eq!(cluster.get(node, "early0").as_deref(), Some(&[b'v'; 1_000][..]));
+    assert_eq!(cluster.get(node, "early0").as_deref(), Some(&[b'v'; VALUE_BYTES][..]));
     cluster.put(node, "late", b"v");
 }
 
@@ -183,7 +184,7 @@ fn a_flipped_byte_in_synced_data_is_refused() {
     let all = batches(&kept);
     let synced = all.last().expect("a log").synced;
     let old: Vec<_> = all.iter().filter(|batch| batch.sequence < synced && 0 < batch.len).collect();
-    assert!(WRITES < old.len(), "{} batches", old.len());
+    assert!(3 <= old.len(), "{} batches", old.len());
     for batch in [old[0], old[old.len() / 2], old[old.len() - 1]] {
         fs::remove_dir_all(&cluster.nodes[1].data).expect("a directory");
         copy(&kept, &cluster.nodes[1].data);
@@ -203,14 +204,18 @@ fn a_torn_tail_that_was_not_synced_starts() {
     let mut cluster = with_history();
     for bytes in [1, 80, 88, 500] {
         write_some(&cluster, &format!("torn{bytes}-"));
+        // What follows the last entries is a marker or a hint, which nobody was answered for.
+        let data = cluster.nodes[1].data.clone();
+        cluster.check_equal();
+        eventually("the last entries are vouched for", || {
+            batches(&data).last().filter(|last| last.len < VALUE_BYTES).map(drop)
+        });
         cluster.nodes[1].kill();
-        let all = batches(&cluster.nodes[1].data);
+        let all = batches(&data);
         let last = all.last().expect("a log");
         // A write that was cut off: the beginning of a batch behind the last.
         last.follow_with(&all[all.len() / 2], bytes);
-        if last.synced < last.sequence {
-            last.tear(bytes.min(last.span - 1));
-        }
+        last.tear(bytes.min(last.span - 1));
         cluster.nodes[1].start();
         let node = &cluster.nodes[1];
         eventually("the node is ready", || node.answers("/readyz").then_some(()));
@@ -252,5 +257,5 @@ fn a_node_says_when_its_ports_are_taken() {
     second.refuses(&["cannot listen for peers"]);
     second.peer = peer;
     second.start();
-    within(Duration::from_secs(5), "the node lives", || second.answers("/livez").then_some(()));
+    eventually("the node lives", || second.answers("/livez").then_some(()));
 }

@@ -157,10 +157,11 @@ fn named(command: &str) -> String {
 
 /// Runs the blocks that are for a cluster of dev, and returns how many commands there were.
 fn run(blocks: &[Block]) -> usize {
-    let mut dev = Dev::start(&[]);
+    let has_programs = blocks.iter().any(|block| matches!(block.kind, Kind::Program(_)));
+    let mut dev = if has_programs { Dev::start(&[]) } else { Dev::start_steady() };
     let nodes = dev.up();
     let mut ran = 0;
-    if blocks.iter().any(|block| matches!(block.kind, Kind::Program(_))) {
+    if has_programs {
         // The one that they ask first.
         let first = Pid::from_raw(nodes[0].cast_signed()).expect("no node is process 0");
         kill_process(first, Signal::KILL).expect("it runs");

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 
 use crate::PATIENCE;
-use crate::harness::Cluster;
+use crate::harness::{Cluster, STEADY};
 use crate::process::{PROGRAM, Process};
 
 const SERVER_SENT: &str = "Accept: text/event-stream\r\n";
@@ -52,7 +52,7 @@ impl Events {
 
 #[test]
 fn watch_streams_resume_and_survive_their_node() {
-    let mut cluster = Cluster::found("");
+    let mut cluster = Cluster::found(STEADY);
     let target = "/v1/watch?prefix=w/&timeout=30s";
     let mut first = Events::open(&cluster.nodes[0], target, SERVER_SENT);
     cluster.put(1, "w/a", b"1");
@@ -87,7 +87,7 @@ fn watch_streams_resume_and_survive_their_node() {
 
 #[test]
 fn messages_over_http_reach_subscribers_at_other_nodes() {
-    let cluster = Cluster::found("");
+    let cluster = Cluster::found(STEADY);
     let target = "/v1/subscribe?channel=a&channel=b&pattern=c*";
     let mut events = Events::open(&cluster.nodes[1], target, SERVER_SENT);
     assert_eq!(events.next(&["type"]), json!(["subscribed"]));

@@ -11,9 +11,9 @@ use crate::process::{PROGRAM, Process};
 
 /// Small segments, so that the log rotates and snapshots within seconds.
 pub(crate) const SMALL: &str = "segment_bytes = \"16MiB\"\nsegments_max = 3\n";
-/// For tests that count on their leader: a machine that stalls causes no election.
+/// The same for tests that count on their leader: a machine that stalls causes no election.
 pub(crate) const STEADY: &str =
-    "segment_bytes = \"16MiB\"\nelection_ms_min = 2000\nelection_ms_max = 2500\n";
+    "segment_bytes = \"16MiB\"\nsegments_max = 3\nelection_ms_min = 2000\nelection_ms_max = 2500\n";
 
 /// As many clusters run as there are tests at once, but for those that are timed or fill the machine.
 static TURN: RwLock<()> = RwLock::new(());
@@ -89,8 +89,12 @@ impl Cluster {
 
     /// Founds the cluster of nodes that belong to none, with so many shards beside the meta shard.
     pub(crate) fn founded(self, shards: u32) -> Self {
-        let answer = init_with(&self.nodes[0], &self.peers(), shards);
-        assert_eq!(answer.status, 201, "{}", answer.text());
+        // A machine that stalls may cut it short. It goes on where it was.
+        eventually("the cluster is founded", || {
+            let answer = init_with(&self.nodes[0], &self.peers(), shards);
+            assert!(matches!(answer.status, 200 | 201 | 503 | 504), "{}", answer.text());
+            (answer.status < 300).then_some(())
+        });
         self.wait_ready();
         self
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, init};
+use crate::harness::{Cluster, SMALL, STEADY, init};
 use crate::http::Answer;
 use crate::process::{Process, free};
 
@@ -98,7 +98,7 @@ pub(crate) fn is_problem(answer: &Answer, status: u16, code: &str) {
 
 #[test]
 fn bad_requests_are_refused_and_change_nothing() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     cluster.put(0, "k", b"kept");
     // Node 0 has applied it then, whoever leads.
     cluster.check_equal();
@@ -124,7 +124,7 @@ fn bad_requests_are_refused_and_change_nothing() {
 /// The limits of a head are met before those of the HTTP library, which says nothing.
 #[test]
 fn oversized_heads_and_bad_methods_get_clear_errors() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let mut client = cluster.client(0);
     let long = format!("/v1/kv/k?timeout={}", "1".repeat(16 << 10));
     is_problem(&client.send("PUT", &long, &[], b"v").expect("an answer"), 414, "target-too-long");
@@ -146,7 +146,7 @@ fn oversized_heads_and_bad_methods_get_clear_errors() {
 
 #[test]
 fn clients_that_route_themselves_are_told_where_the_leader_is() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     cluster.put(0, "k", b"0");
     let (leader, [follower, _]) = (cluster.leader(), cluster.followers());
     let url = format!("http://{}", cluster.nodes[leader].http);
@@ -182,7 +182,7 @@ fn clients_that_route_themselves_are_told_where_the_leader_is() {
 
 #[test]
 fn import_before_founding_changes_nothing_and_says_so() {
-    let cluster = Cluster::start(SMALL);
+    let cluster = Cluster::start(STEADY);
     let lines = "{\"export\": {\"format\": 1}}\n{\"key\": \"a\", \"value\": \"v\"}\n\
                  {\"key\": \"over\", \"value\": \"v\", \"expires_at_ms\": 1}\n";
     let json = [("Content-Type", "application/x-ndjson")];
@@ -195,8 +195,8 @@ fn import_before_founding_changes_nothing_and_says_so() {
 
 #[test]
 fn an_address_in_use_is_named() {
-    let cluster = Cluster::start(SMALL);
-    let mut twin = Process::new(cluster.root.path(), "twin", SMALL);
+    let cluster = Cluster::start(STEADY);
+    let mut twin = Process::new(cluster.root.path(), "twin", STEADY);
     let http = std::mem::replace(&mut twin.http, cluster.nodes[0].http);
     twin.refuses(&["cannot listen for clients", &twin.http.to_string(), "--http"]);
     twin.http = http;
@@ -268,7 +268,7 @@ fn bodies_are_bounded_however_they_come() {
 
 #[test]
 fn keys_are_any_bytes() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let keys =
         ["%FF%00%80", "a/b/c", "%2f%2fx?key", "caf%C3%A9", "a+b", "a%2Bb", "k%20k", "%F0%9F%A6%80"];
     let keys: Vec<_> = keys.iter().map(|key| key.replace('?', "%3F")).collect();
@@ -298,7 +298,7 @@ fn keys_are_any_bytes() {
 
 #[test]
 fn conditions_are_decided_once_for_all() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let [one, other] = cluster.followers();
     let (mut one, mut other) = (cluster.client(one), cluster.client(other));
     let absent = [("If-None-Match", "*")];
@@ -356,7 +356,7 @@ fn conditions_are_decided_once_for_all() {
 
 #[test]
 fn keys_live_as_long_as_they_were_given() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let [node, other] = cluster.followers();
     let mut client = cluster.client(node);
     let stored = client.send("PUT", "/v1/kv/k?ttl=3s", &[], b"v").expect("an answer");
@@ -379,7 +379,7 @@ fn keys_live_as_long_as_they_were_given() {
 
 #[test]
 fn founding_is_done_once_and_as_it_was_asked() {
-    let cluster = Cluster::start(SMALL);
+    let cluster = Cluster::start(STEADY);
     let peers = cluster.peers();
     for (method, target) in [
         ("PUT", "/v1/kv/k"),

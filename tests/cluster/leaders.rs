@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::http::Answer;
 use crate::load::{Load, Plan};
 use crate::{eventually, seed, within};
@@ -115,7 +115,7 @@ fn transfer(cluster: &Cluster, node: usize, to: usize) -> Answer {
 
 #[test]
 fn a_leader_goes_where_an_operator_wants_it_and_nobody_notices() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let load = Load::start(&cluster, seed(), Plan::default());
     // A node that has only just come is not asked to lead.
     eventually("all have been up for a moment", || {
@@ -166,7 +166,7 @@ fn a_transfer_to_who_cannot_lead_is_refused() {
 
 #[test]
 fn a_snapshot_is_taken_where_it_is_asked_for() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     cluster.put(0, "k", b"v");
     let bare = cluster.client(1).send("POST", "/v1/shards/1/snapshot", &[], b"");
     let bare = bare.expect("an answer");

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::http::Answer;
 use crate::input::is_problem;
 use crate::load::{Load, Plan};
@@ -90,11 +90,12 @@ fn a_cluster_grows_to_four_nodes_and_shrinks_again_by_commands() {
     let drained = done(&cluster, "node drain 1 --yes --wait --reason kernel");
     assert!(drained.starts_with("n1 is drained"), "{drained}");
     assert_eq!(done(&cluster, "node drain 1 --yes --wait"), "n1 is drained already\n");
+    done(&cluster, "cluster wait --for healthy");
     let status = done(&cluster, "cluster status");
     let undrain = "n1 is drained (kernel)  undo:   steadfast node undrain 1\n";
     assert!(status.starts_with("healthy: 4/4 nodes") && status.contains(undrain), "{status}");
     let leads = "steadfast_shard_leads{shard=\"0\"}";
-    assert_eq!(cluster.nodes[0].metric(leads), 0);
+    eventually("it leads nothing", || (cluster.nodes[0].metric(leads) == 0).then_some(()));
     done(&cluster, "node undrain 1 --yes");
 
     who_stops_waiting_can_wait_again(&cluster);
@@ -141,7 +142,7 @@ fn keys_are_waited_for_also_where_their_shard_has_no_replica(cluster: &Cluster) 
 
 #[test]
 fn one_node_is_a_cluster_and_grows_to_three_under_load() {
-    let mut cluster = Cluster::start(SMALL);
+    let mut cluster = Cluster::start(STEADY);
     let peers = cluster.peers();
     let founded = done(&cluster, &format!("cluster init --shards 3 --node {}", peers[0]));
     assert!(founded.starts_with("cluster "), "{founded}");
@@ -152,6 +153,7 @@ fn one_node_is_a_cluster_and_grows_to_three_under_load() {
     cluster.nodes[0].start();
     let ready = || cluster.nodes[0].answers("/readyz").then_some(());
     eventually("it needs nobody else", ready);
+    done(&cluster, "cluster wait --for healthy");
     let status = done(&cluster, "cluster status");
     assert!(status.starts_with("healthy: 1/1 nodes, 4/4 shards led, can lose no node"), "{status}");
 
@@ -164,6 +166,7 @@ fn one_node_is_a_cluster_and_grows_to_three_under_load() {
     let outcome = load.finish(&cluster);
     assert!(outcome.failures.is_empty(), "{outcome:?}");
     cluster.check_equal();
+    done(&cluster, "cluster wait --for healthy");
     let status = done(&cluster, "cluster status");
     let headline = "healthy: 3/3 nodes, 4/4 shards led, can lose 1 more node";
     assert!(status.starts_with(headline), "{status}");

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::{eventually, seed, within};
 
 /// Connections of each kind.
@@ -43,7 +43,7 @@ fn rest(mut stream: TcpStream) -> String {
 
 #[test]
 fn garbage_does_not_disturb_the_peers() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let node = &cluster.nodes[0];
     let before = node.files_open();
     let mut random = StdRng::seed_from_u64(seed());
@@ -69,7 +69,7 @@ fn garbage_does_not_disturb_the_peers() {
 
 #[test]
 fn another_version_and_another_cluster_are_told_why() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let mut stream = connect(&cluster);
     stream.write_all(&hello(99, 0)).expect("a socket");
     let said = rest(stream);
@@ -82,7 +82,7 @@ fn another_version_and_another_cluster_are_told_why() {
 
 #[test]
 fn silent_connections_are_let_go() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let node = &cluster.nodes[0];
     let before = node.files_open();
     let silent: Vec<_> = (0..STRANGERS).map(|_| connect(&cluster)).collect();

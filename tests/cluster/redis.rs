@@ -159,7 +159,7 @@ const SAVED: &str = "cli/src/command/import/redis/fixtures/small.rdb";
 
 #[test]
 fn keys_of_redis_come_over_with_their_times_to_live() {
-    let mut dev = Dev::start(&[]);
+    let mut dev = Dev::start_steady();
     dev.up();
     let run = |words: &str| {
         let output = dev

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SMALL, turn};
+use crate::harness::{Cluster, STEADY, turn};
 use crate::input::is_problem;
 use crate::process::Process;
 
@@ -81,7 +81,7 @@ fn refused_by_state() -> Vec<Bad> {
 
 #[test]
 fn bad_json_is_refused_at_every_node_and_changes_nothing() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     for (key, value) in
         [("name", "alice"), ("top", "9223372036854775807"), ("bottom", "-9223372036854775808")]
     {
@@ -140,7 +140,7 @@ fn every_route_wants_the_token_and_no_change_comes_from_another_site() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let file = root.path().join("token");
     std::fs::write(&file, TOKEN).expect("a new file");
-    let mut node = Process::new(root.path(), "n1", SMALL);
+    let mut node = Process::new(root.path(), "n1", STEADY);
     node.start_with(&["--token-file", file.to_str().expect("text")]);
     crate::eventually("the node lives", || node.answers("/livez").then_some(()));
     let send = |method: &str, target: &str, headers: &[(&str, &str)]| {

@@ -47,9 +47,9 @@ impl Locked {
         command.output().expect("the program starts")
     }
 
-    fn init(&self) -> Output {
+    fn init(&self, timeout: &str) -> Output {
         let peers: Vec<_> = self.nodes.iter().map(|node| node.peer.to_string()).collect();
-        let mut init = vec!["cluster", "init", "--timeout", "5s", "--shards", "1"];
+        let mut init = vec!["cluster", "init", "--timeout", timeout, "--shards", "1"];
         peers.iter().for_each(|peer| init.extend(["--node", peer]));
         self.command(&init, Some(0))
     }
@@ -62,7 +62,7 @@ fn text(bytes: &[u8]) -> String {
 #[test]
 fn a_cluster_with_a_token_answers_those_that_show_it() {
     let cluster = start([TOKEN; 3]);
-    let done = cluster.init();
+    let done = cluster.init("30s");
     assert!(done.status.success(), "{done:?}");
     eventually("the cluster is ready", || {
         cluster.nodes.iter().all(|node| node.answers("/readyz")).then_some(())
@@ -105,7 +105,7 @@ fn a_cluster_with_a_token_answers_those_that_show_it() {
 #[test]
 fn nodes_with_another_token_are_refused_and_both_say_what_to_do() {
     let cluster = start([TOKEN, TOKEN, OTHER]);
-    let failed = cluster.init();
+    let failed = cluster.init("5s");
     assert_eq!(failed.status.code(), Some(6), "nothing is claimed yet: {failed:?}");
     let words = "start all nodes of the cluster with the same --token-file";
     assert!(text(&failed.stderr).contains(words), "{failed:?}");
@@ -116,7 +116,7 @@ fn nodes_with_another_token_are_refused_and_both_say_what_to_do() {
 #[test]
 fn a_cluster_with_a_token_is_driven_with_it_and_not_without() {
     let cluster = start([TOKEN; 3]);
-    let done = cluster.init();
+    let done = cluster.init("30s");
     assert!(done.status.success(), "{done:?}");
     eventually("the cluster is ready", || {
         cluster.nodes.iter().all(|node| node.answers("/readyz")).then_some(())
@@ -182,7 +182,7 @@ impl Locked {
 #[test]
 fn users_hold_at_every_node_and_without_a_majority() {
     let mut cluster = start([TOKEN; 3]);
-    assert!(cluster.init().status.success());
+    assert!(cluster.init("30s").status.success());
     cluster.exits(0, 0, "cluster wait --for healthy --timeout 30s");
     let [password, audit] = ["password", "audit"].map(|name| cluster.files[0].with_file_name(name));
     std::fs::write(&password, "\u{feff}open sesame\r\n").expect("a new file");

@@ -234,6 +234,8 @@ fn commands_work_and_exit_as_promised() {
     assert_eq!(code(&["get", "greeting"]), Some(3));
     let leader = cluster.leader();
     cluster.nodes[leader].kill();
+    // Or the command's write could be forwarded to the dead leader, with an unknown outcome.
+    cluster.put((leader + 1) % 3, "led", b"again");
     done(&cluster, &["put", "after", "death"]);
     assert_eq!(done(&cluster, &["get", "after"]).trim_end(), "death");
     cluster.nodes.iter_mut().for_each(crate::process::Process::kill);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL};
+use crate::harness::{Cluster, SMALL, STEADY};
 use crate::http::Answer;
 use crate::process::PROGRAM;
 
@@ -59,7 +59,7 @@ fn waited(cluster: &Cluster, etag: Option<&str>, change: impl FnOnce()) -> Vec<A
 
 #[test]
 fn a_read_waits_for_another_version_and_hears_of_it_at_any_node() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let mut first = String::new();
     for answer in waited(&cluster, None, || first = put(&cluster, "", b"one")) {
         assert_eq!((answer.status, &*answer.text()), (200, "one"), "it has appeared");
@@ -120,7 +120,7 @@ fn a_node_that_stops_answers_who_waits() {
 
 #[test]
 fn the_command_waits_and_reads_its_own_writes_at_any_node() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = Cluster::found(STEADY);
     let run = |node: usize, words: &[&str]| {
         let endpoint = format!("http://{}", cluster.nodes[node].http);
         let output = Command::new(PROGRAM).args(words).args(["--endpoint", &endpoint]).output();

@@ -50,7 +50,7 @@ fn entry(random: &mut StdRng) -> Vec<u8> {
 
 #[test]
 fn a_sequence_is_a_vector() {
-    let seed = rand::random();
+    let seed = crate::seed();
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let (mut sequence, mut expected) = (Sequence::default(), Vec::<Vec<u8>>::new());

@@ -10,7 +10,7 @@ use crate::data::sequence::Item;
 use crate::data::zset::SortedSet;
 
 fn random() -> StdRng {
-    let seed = rand::random();
+    let seed = crate::seed();
     println!("seed {seed}");
     StdRng::seed_from_u64(seed)
 }

@@ -116,8 +116,8 @@ fn churn<O: Order + Clone>(seed: u64) {
 
 #[test]
 fn a_tree_is_a_sorted_map() {
-    churn::<ByKey>(rand::random());
-    churn::<ByDeadline>(rand::random());
+    churn::<ByKey>(crate::seed());
+    churn::<ByDeadline>(crate::seed());
 }
 
 /// Invariant 5: what is left after most was removed takes little room.

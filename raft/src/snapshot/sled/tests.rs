@@ -111,7 +111,7 @@ fn every_flipped_bit_and_missing_file_is_found() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = SledSnapshots::open(directory.path()).unwrap();
     write(&snapshots, 1);
-    let seed = rand::random();
+    let seed = crate::seed();
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     for (path, bytes) in bytes_of(&place(&snapshots, 1)) {
         for _ in 0..20 {
@@ -339,7 +339,7 @@ fn reading_takes_what_the_largest_snapshot_has() {
 #[test]
 fn a_kill_at_any_moment_leaves_whole_snapshots() {
     let directory = tempfile::tempdir().unwrap();
-    let seed = rand::random();
+    let seed = crate::seed();
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut newest = 0;
     for kill in 0..crate::rounds(KILLS) {

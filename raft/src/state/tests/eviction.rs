@@ -63,7 +63,7 @@ fn skewed(random: &mut StdRng) -> u64 {
 #[test]
 fn replicas_evict_alike_whatever_their_history() {
     for policy in Policy::ALL.into_iter().filter(|policy| policy.order().is_some()) {
-        let seed = rand::random();
+        let seed = crate::seed();
         println!("{policy}, seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
         let (mut steady, mut restarted) = (state(), state());

@@ -133,7 +133,7 @@ fn a_lease_on_a_missing_key_outlives_a_snapshot() {
 }
 
 fn check_replicas(name: &str) {
-    let seed = rand::random();
+    let seed = crate::seed();
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
