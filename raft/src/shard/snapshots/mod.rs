@@ -296,9 +296,20 @@ impl ShardSnapshots {
         Ok(content)
     }
 
+    /// Loads a snapshot whose manifest is not known yet. It is opened once, for that costs a copy of it.
     async fn load_at(&self, position: LogPosition) -> Result<Content, SnapshotError> {
-        let data = self.data(position).await?;
-        self.load(data).await
+        let (store, group) = (Arc::clone(&self.store), self.group);
+        let read = move || {
+            let mut reader = store.read(group, position)?;
+            Ok((load(&mut *reader)?, reader))
+        };
+        let (content, reader) = self.run::<_, SnapshotError, _>(read).await?;
+        let manifest = reader.manifest().clone();
+        // Removing the copy takes a while.
+        self.thread().discard(reader);
+        self.count(position, manifest.bytes).await?;
+        self.note(manifest);
+        Ok(content)
     }
 
     async fn data(&self, position: LogPosition) -> Result<SnapshotData, SnapshotError> {
