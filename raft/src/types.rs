@@ -240,7 +240,9 @@ impl Slot {
 
     /// Returns the slot of the key that has these bytes.
     pub fn of_bytes(key: &[u8]) -> Self {
-        const CRC16: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
+        // Sixteen bytes at a time: each replica hashes each key.
+        static CRC16: crc::Crc<u16, crc::Table<16>> =
+            crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
         Self(CRC16.checksum(hash_tag(key)) % Self::COUNT)
     }
 
