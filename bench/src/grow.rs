@@ -22,7 +22,7 @@ Fills a cluster step by step, and measures what that takes and how it answers th
 
 Examples:
   steadfast bench grow
-  steadfast bench grow --keys 30,000,000 --step 10,000,000
+  steadfast bench grow --keys 30,000,000 --step 10,000,000 --pipelined
   steadfast bench grow --with steadfast:shards=1 --value-size 256
 
 The cluster is started for it, as for `steadfast bench compare`, and ends with it. After each step 64 clients
@@ -54,6 +54,10 @@ pub(crate) struct Flags {
     /// How long each measurement between two steps takes
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = units::time)]
     time: Duration,
+
+    /// Write new keys by pipelines of the Redis protocol: several times as fast as by HTTP
+    #[arg(long)]
+    pipelined: bool,
 
     /// The cluster: steadfast with settings, such as steadfast:shards=1
     #[arg(long, value_name = "SERVERS", default_value = "steadfast")]
@@ -157,7 +161,9 @@ impl Flags {
         };
         let before = fleet.usage()?;
         let (count, keys) = ((new.end - new.start) as f64, new.end);
-        let filled = writes.fill(new, &target, site.stop)?;
+        let protocol = if self.pipelined { Protocol::Redis } else { Protocol::Http };
+        let (filled_at, shape) = fleet.target(&[protocol], Route::Leader, &writes.shape)?;
+        let filled = Load { shape, ..writes.clone() }.fill(new, &filled_at, site.stop)?;
         site.go_on()?;
         let used = fleet.usage()?.since(before);
         let run = |load: &Load| -> Result<Outcome, BenchError> {

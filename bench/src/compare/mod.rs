@@ -333,12 +333,12 @@ impl Row {
         self.rounds.iter().map(value).sum::<f64>() / answers.max(1) as f64
     }
 
-    fn to_text(&self) -> String {
+    fn to_text(&self, width: usize) -> String {
         let latency = |us: f64| units::latency(units::whole(us * 1e3));
         let syncs: Option<f64> = self.rounds.iter().map(|round| round.syncs).sum();
         let syncs = syncs.map(|_| digits3(self.per_answer(|it| it.syncs.unwrap_or_default())));
         format!(
-            "{:<14} {:<24} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
+            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
             self.load,
             self.servers,
             grouped(units::whole(self.median(|it| it.requests_per_second))),
@@ -352,7 +352,7 @@ impl Row {
     }
 
     /// Returns how many times this is `other`, measured by measured: the median, and the range for rates.
-    fn ratio(&self, other: &Self) -> String {
+    fn ratio(&self, other: &Self, width: usize) -> String {
         let quotients = |value: fn(&Round) -> f64| -> Vec<f64> {
             let pairs = self.rounds.iter().zip(&other.rounds);
             pairs.map(|(own, theirs)| value(own) / value(theirs).max(1e-9)).collect()
@@ -364,7 +364,7 @@ impl Row {
         );
         let cpu = self.per_answer(|it| it.cpu_s) / other.per_answer(|it| it.cpu_s).max(1e-9);
         format!(
-            "{:<14} {:<24} {:>10} {:>9} {:>9} {:>9}   rates from {} to {}\n",
+            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9}   rates from {} to {}\n",
             "",
             format!("  {} times", self.servers),
             digits3(median(rates)),
@@ -406,8 +406,10 @@ impl Comparison {
             latency(self.disk.sync_p50_us),
             latency(self.disk.sync_p99_us),
         );
+        let names = self.rows.iter().map(|row| row.servers.chars().count());
+        let width = names.max().unwrap_or_default() + "   times".len();
         text += &format!(
-            "{:<14} {:<24} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
+            "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
             "load",
             "servers",
             "requests/s",
@@ -421,9 +423,9 @@ impl Comparison {
         let mut first: Option<&Row> = None;
         for row in &self.rows {
             let base = first.filter(|first| first.load == row.load);
-            text += &row.to_text();
+            text += &row.to_text(width);
             match base {
-                Some(base) => text += &base.ratio(row),
+                Some(base) => text += &base.ratio(row, width),
                 None => first = Some(row),
             }
         }
