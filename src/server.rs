@@ -17,7 +17,7 @@ use steadfast_raft::disk::RealDisk;
 use steadfast_raft::mutant::{self, Mutant};
 use steadfast_raft::net::{Address, TcpNet};
 use steadfast_raft::node::{Node, NodeConfig, Seams};
-use steadfast_raft::runtime::{spawn, with_seed};
+use steadfast_raft::runtime::{Threads, spawn, with_seed};
 use steadfast_raft::snapshot::SledSnapshots;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
@@ -38,8 +38,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(7);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// The part of that in which connections that stand idle may still send a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long work on blocking threads may go on after that.
-const BLOCKING_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long work on blocking threads may go on after that: that of other threads, and then that of the main one.
+const BLOCKING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Runs a node until it is told to stop, or must.
 pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
@@ -64,7 +64,15 @@ pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
         .build()
         .context("the system gives no event queue")?;
     let seed = getrandom::u64().context("the system gives no randomness")?;
-    let ended = runtime.block_on(with_seed(seed, serve(config, tls, files)));
+    let (threads, others) = Threads::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
+        .with_context(|| {
+            format!(
+                "the system does not give {} threads; ask for fewer with --threads",
+                config.threads
+            )
+        })?;
+    let ended = runtime.block_on(with_seed(seed, serve(config, tls, files, threads)));
+    drop(others);
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
     ended
 }
@@ -108,7 +116,12 @@ fn take_all_files() -> Option<u64> {
 }
 
 /// Opens the node and serves it.
-async fn serve(config: Config, tls: Option<Tls>, files: Option<u64>) -> anyhow::Result<()> {
+async fn serve(
+    config: Config,
+    tls: Option<Tls>,
+    files: Option<u64>,
+    threads: Threads,
+) -> anyhow::Result<()> {
     let mut stop = Stop::new()?;
     outlive_hangups()?;
     let gate = Arc::new(Gate::new(open_audit_log(&config)?));
@@ -122,7 +135,7 @@ async fn serve(config: Config, tls: Option<Tls>, files: Option<u64>) -> anyhow::
     let next = what_next(&config);
     let starting = async {
         let (place, tls) = (data.clone(), tls.clone());
-        let seams = tokio::task::spawn_blocking(move || seams(&place, tls)).await??;
+        let seams = tokio::task::spawn_blocking(move || seams(&place, tls, threads)).await??;
         let node = Node::start(node_config(config), seams).await;
         node.with_context(|| format!("the node on {} did not start", data.display()))
     };
@@ -243,7 +256,7 @@ fn node_config(config: Config) -> NodeConfig {
 }
 
 /// The real doors to the outside.
-fn seams(data: &Path, tls: Option<Tls>) -> anyhow::Result<Seams> {
+fn seams(data: &Path, tls: Option<Tls>, threads: Threads) -> anyhow::Result<Seams> {
     let snapshots = SledSnapshots::open(&data.join("snapshots")).with_context(|| {
         format!(
             "the data directory {} cannot be used for snapshots; no data was changed; see that \
@@ -259,6 +272,7 @@ fn seams(data: &Path, tls: Option<Tls>) -> anyhow::Result<Seams> {
             None => Arc::new(TcpNet),
         },
         snapshots: Arc::new(snapshots),
+        threads,
     })
 }
 

@@ -58,6 +58,11 @@ pub const ANSWER_BYTES_MAX: usize = STRETCH_BYTES_MAX;
 /// Most items of collections that a call looks at: the shard does nothing else meanwhile. It is written into each
 /// entry, too.
 pub const LOOKS_MAX: usize = 1 << 20;
+/// Most items that the calls of a read look at where they hold others up: a millisecond or two. Reads that need more
+/// are carried out on a view of the state, by a thread of their own.
+pub const QUICK_LOOKS_MAX: usize = 1 << 13;
+/// Most such long reads of a node at the same time.
+pub const LONG_READS_MAX: usize = 2;
 /// Most keys in one page of a list.
 pub const PAGE_KEYS_MAX: usize = 1_000;
 /// Bytes of keys and values in one page past which it ends, and of JSON that it takes at most.

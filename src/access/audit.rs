@@ -110,9 +110,11 @@ impl Audit {
 
     /// Notes a refusal.
     pub(crate) fn refused(&self, actor: &Actor, reason: &'static str, action: &'static str) {
+        let mut refusals = self.refusals();
+        // Under the lock, so that the times come in order.
         let time_ms = SystemClock.wall_ms();
-        let counted =
-            self.refusals().count(Refused { time_ms, actor: actor.clone(), reason, action });
+        let counted = refusals.count(Refused { time_ms, actor: actor.clone(), reason, action });
+        drop(refusals);
         if let Some(skipped) = counted {
             let fields = json!({ "action": action, "reason": reason, "skipped": skipped });
             self.write("refused", actor, &fields);

@@ -1,6 +1,7 @@
 //! The checks: what a value can be, and what the values can be beside each other.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,6 +30,10 @@ const LOG_MEMORY_PART: u64 = 8;
 const LIMIT_BYTES_MIN: u64 = 256 << 20;
 /// Least room for keys and values.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
+/// Most threads. Each takes a few of the files that a node keeps for itself.
+const THREADS_MAX: usize = 64;
+/// Most threads when nobody says: all share one log, and one connection to each peer.
+const THREADS_DEFAULT_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not 0");
 
 impl Layer {
     /// Fills in the defaults and checks everything.
@@ -87,6 +92,7 @@ impl Layer {
             audit_log: self.audit_log,
             tls,
             memory_limit_bytes,
+            threads: threads(self.threads)?,
             settings,
         })
     }
@@ -171,6 +177,20 @@ impl Layer {
             memory_bytes_max: self.memory_max.map(|Size(bytes)| bytes).or(memory),
         })
     }
+}
+
+/// Returns how many threads there are to be. The cores that count are those that a container's quota leaves.
+fn threads(set: Option<Number>) -> Result<NonZeroUsize, ConfigError> {
+    let Some(Number(count)) = set else {
+        let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
+        return Ok(cores.min(THREADS_DEFAULT_MAX));
+    };
+    let allowed = usize::try_from(count).ok().filter(|count| *count <= THREADS_MAX);
+    allowed.and_then(NonZeroUsize::new).ok_or_else(|| ConfigError::Refused {
+        key: "threads",
+        value: count.to_string(),
+        allowed: format!("it must be 1 to {THREADS_MAX}; leave it out for one a core"),
+    })
 }
 
 fn at_least(key: &'static str, value: u64, min: u64, why: &str) -> Result<(), ConfigError> {

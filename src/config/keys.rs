@@ -124,6 +124,12 @@ pub(crate) const KEYS: &[Key] = &[
         "how large the data on this node may get, of all shards together: past it writes are refused \
          that grow it, or [keys go](operate.md#full); at least 1MiB",
     ),
+    flag(
+        "threads",
+        "one for each core, at most 16",
+        "count",
+        "[threads](operate.md#threads) that shards and connections are spread over; 1 to 64",
+    ),
     no_flag(
         "heartbeat_ms",
         "100",

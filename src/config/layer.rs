@@ -144,6 +144,10 @@ pub(crate) struct Layer {
     #[arg(long, value_name = "SIZE")]
     pub(crate) memory_max: Option<Size>,
 
+    /// Spread shards and connections over so many threads [default: one for each core, at most 16]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) threads: Option<Number>,
+
     /// Milliseconds between a leader's heartbeats.
     #[arg(skip)]
     pub(crate) heartbeat_ms: Option<Number>,
@@ -223,6 +227,7 @@ impl Layer {
             tls_optional: self.tls_optional.or(below.tls_optional),
             memory_limit: self.memory_limit.or(below.memory_limit),
             memory_max: self.memory_max.or(below.memory_max),
+            threads: self.threads.or(below.threads),
             heartbeat_ms: self.heartbeat_ms.or(below.heartbeat_ms),
             election_ms_min: self.election_ms_min.or(below.election_ms_min),
             election_ms_max: self.election_ms_max.or(below.election_ms_max),

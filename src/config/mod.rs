@@ -11,6 +11,7 @@
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use steadfast_raft::net::Address;
@@ -65,6 +66,8 @@ pub(crate) struct Config {
     pub(crate) tls: Option<TlsSettings>,
     /// The memory that the whole process may take.
     pub(crate) memory_limit_bytes: Option<u64>,
+    /// How many threads serve shards and connections.
+    pub(crate) threads: NonZeroUsize,
     /// Timers, sizes and bounds.
     pub(crate) settings: Settings,
 }
@@ -236,6 +239,7 @@ mod tests {
             ("tls_optional", "true"),
             ("memory_limit", "4GiB"),
             ("memory_max", "1GiB"),
+            ("threads", "3"),
             ("heartbeat_ms", "50"),
             ("election_ms_min", "200"),
             ("election_ms_max", "300"),
@@ -311,6 +315,13 @@ mod tests {
             &["STEADFAST_MEMORY_MAX", "MiB"],
         );
         refused(flags(&["--memory-max", "1MB"]), &["--memory-max", "MiB"]);
+    }
+
+    #[test]
+    fn threads_are_at_least_one_and_bounded() {
+        assert_eq!(flags(&["--threads", "3"]).map(|config| config.threads.get()), Ok(3));
+        refused(flags(&["--threads", "0"]), &["threads = 0", "1 to 64"]);
+        refused(flags(&["--threads", "65"]), &["threads = 65", "1 to 64"]);
     }
 
     #[test]

@@ -15,6 +15,8 @@ use crate::certs::LocalCertificates;
 /// Segments of the log are filled with zeros when they are made: two of them for each node, on one
 /// disk, are what a first start waits for. Small ones take a quarter of the time.
 const SEGMENT_ENV: (&str, &str) = ("STEADFAST_SEGMENT_BYTES", "16MiB");
+/// The nodes share the cores of one machine, with each other and with their clients.
+const THREADS_ENV: (&str, &str) = ("STEADFAST_THREADS", "1");
 /// How much of a log file is shown: so many lines, from so many bytes.
 const LAST_LINES: usize = 8;
 const LAST_BYTES: u64 = 4_096;
@@ -105,9 +107,8 @@ impl Node {
         if let Some(LocalCertificates { ca, node }) = &self.access.certificates {
             command.arg("--tls-cert").arg(node).arg("--tls-ca").arg(ca);
         }
-        if std::env::var_os(SEGMENT_ENV.0).is_none() {
-            command.env(SEGMENT_ENV.0, SEGMENT_ENV.1);
-        }
+        let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
+        command.envs([SEGMENT_ENV, THREADS_ENV].into_iter().filter(is_unset));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
         self.state = State::Runs(command.spawn()?);
         Ok(())

@@ -342,8 +342,9 @@ impl Deref for ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let listed = self.client.listed.load(Relaxed);
-        self.client.capacity.connections().listed.remove(&(listed, self.client.number));
+        // Its place in the list changes under this lock.
+        let mut connections = self.client.capacity.connections();
+        connections.listed.remove(&(self.client.listed.load(Relaxed), self.client.number));
     }
 }
 

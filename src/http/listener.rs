@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::App;
-use super::capacity::Capacity;
+use super::capacity::{Capacity, ConnectionSlot};
 use super::client_stream::SharedReader;
 use super::connection;
 use crate::access::Gate;
@@ -157,13 +157,19 @@ async fn accept(
             accepted = next => accepted,
             () = reached(&mut phase, Phase::Refusing) => break,
         };
-        let slot = capacity.enter(address, place);
-        drop(spawn(connection::serve(stream, app.clone(), phase.clone(), slot)));
+        serve(stream, &app, &phase, capacity.enter(address, place));
     }
     for (stream, address) in accepted_by_the_kernel(listener) {
         let Some(place) = capacity.free_place() else { return };
-        let slot = capacity.enter(address, place);
-        drop(spawn(connection::serve(stream, app.clone(), phase.clone(), slot)));
+        serve(stream, &app, &phase, capacity.enter(address, place));
+    }
+}
+
+/// Hands a connection to one of the node's threads.
+fn serve(stream: TcpStream, app: &App, phase: &watch::Receiver<Phase>, slot: ConnectionSlot) {
+    let serve = |stream| connection::serve(stream, app.clone(), phase.clone(), slot);
+    if let Err(error) = app.node.threads().serve(stream, serve) {
+        tracing::debug!(%error, "a connection closed at once");
     }
 }
 

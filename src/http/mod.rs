@@ -21,6 +21,7 @@
 //!
 //! [`Problem`]: steadfast_cli::api::problem::Problem
 
+use std::fmt::Write;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ use futures_util::FutureExt;
 use steadfast_cli::api::header;
 use steadfast_raft::data::access::Need;
 use steadfast_raft::node::Node;
+use steadfast_raft::node::api::Stages;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -125,7 +127,8 @@ impl App {
         auth::offer_passwords(&self.node, &mut response);
         let took = started.elapsed();
         if ABOUT_KEYS.contains(&label) {
-            response.headers_mut().insert(SERVER_TIMING, timing(took));
+            let timing = timing(took, response.extensions().get());
+            response.headers_mut().insert(SERVER_TIMING, timing);
         }
         self.metrics.count(label, &method, response.status(), took);
         record(&span, &method, &response);
@@ -159,11 +162,19 @@ impl App {
     }
 }
 
-/// Says how long an answer took, in milliseconds: from its request's head to its own.
-fn timing(took: Duration) -> HeaderValue {
-    let us = took.as_micros();
-    let text = format!("total;dur={}.{:03}", us / 1_000, us % 1_000);
-    HeaderValue::from_maybe_shared(Bytes::from(text)).expect("letters, digits and a dot")
+/// Says how long an answer took, in milliseconds: from its request's head to its own; and the stages of a write.
+fn timing(took: Duration, stages: Option<&Stages>) -> HeaderValue {
+    let mut text = String::with_capacity(64);
+    let mut add = |name: &str, took: Duration| {
+        let (ms, us) = (took.as_millis(), took.subsec_micros() % 1_000);
+        write!(text, "{name};dur={ms}.{us:03}").expect("a string takes all that is written to it");
+    };
+    add("total", took);
+    if let Some(Stages { queue, commit }) = stages {
+        add(", queue", *queue);
+        add(", commit", *commit);
+    }
+    HeaderValue::from_maybe_shared(Bytes::from(text)).expect("plain text")
 }
 
 /// Answers for a handler that panicked. The panic itself was printed by the hook.
@@ -213,8 +224,11 @@ mod tests {
     #[test]
     fn a_time_is_told_in_milliseconds_with_three_places() {
         for (us, text) in [(0, "0.000"), (1_234, "1.234"), (30_000_050, "30000.050")] {
-            assert_eq!(timing(Duration::from_micros(us)), format!("total;dur={text}"));
+            assert_eq!(timing(Duration::from_micros(us), None), format!("total;dur={text}"));
         }
+        let [total, queue, commit] = [1_500, 250, 1_100].map(Duration::from_micros);
+        let of_write = timing(total, Some(&Stages { queue, commit }));
+        assert_eq!(of_write, "total;dur=1.500, queue;dur=0.250, commit;dur=1.100");
     }
 
     #[tokio::test]

@@ -177,10 +177,11 @@ impl Clients {
         self.looked.store(now, Relaxed);
         let connected = self.connected();
         let since = |client: &Client| client.holds_since.load(Relaxed);
-        let mut slow: Vec<_> =
-            connected.values().filter(|it| since(it) <= latest && !it.is_cut()).collect();
-        slow.sort_by_key(|client| since(client));
-        for client in slow.into_iter().take(count) {
+        // Each time is read once: other threads change them meanwhile.
+        let all = connected.values().map(|client| (since(client), client));
+        let mut slow: Vec<_> = all.filter(|(at, it)| *at <= latest && !it.is_cut()).collect();
+        slow.sort_by_key(|(at, _)| *at);
+        for (_, client) in slow.into_iter().filter(|(at, it)| since(it) == *at).take(count) {
             tracing::debug!(address = %client.address, "too slow while others wait: cut off");
             client.cut();
         }
@@ -338,9 +339,17 @@ impl Client {
         }
     }
 
-    /// Notes that it waits for something to take, or no longer does.
-    pub(super) fn waits(&self, waits: bool) {
-        self.named().wait = if waits { Wait::Waits } else { Wait::Not };
+    /// Notes that it waits for something to take.
+    pub(super) fn begin_wait(&self) {
+        self.named().wait = Wait::Waits;
+    }
+
+    /// Notes that it no longer does. Returns the answer, if somebody has put an end to the wait.
+    pub(super) fn leave_wait(&self) -> Option<Output> {
+        match std::mem::replace(&mut self.named().wait, Wait::Not) {
+            Wait::Ended(answer) => Some(answer),
+            Wait::Waits | Wait::Not => None,
+        }
     }
 
     /// Waits until somebody puts an end to its wait, and returns the answer. Fails if its connection must end.
@@ -369,7 +378,8 @@ impl Client {
 
     fn describe(&self, now: u64, out: &mut String) {
         let Self { number, address, local, .. } = self;
-        let (age, idle) = (now - self.came, now.saturating_sub(self.asked.load(Relaxed)));
+        let (age, idle) =
+            (now.saturating_sub(self.came), now.saturating_sub(self.asked.load(Relaxed)));
         let Named { name, user, library, library_version, protocol, command, subscriptions, wait } =
             &*self.named();
         let user = user.as_deref().unwrap_or(DEFAULT_USER);

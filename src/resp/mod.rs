@@ -170,19 +170,20 @@ fn serve(
     place: OwnedSemaphorePermit,
 ) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
-    let client = port.clients.enter(stream.peer_addr()?, stream.local_addr()?);
-    let port = Arc::clone(port);
-    drop(spawn(async move {
-        match open(stream, tls, &client).await {
-            Ok(stream) => connection::serve(stream, port, client).await,
-            Err(error) => {
-                tracing::debug!(%error, address = %client.address(), "no Redis connection");
-                port.clients.leave(&client);
+    let (from, to) = (stream.peer_addr()?, stream.local_addr()?);
+    port.node.threads().serve(stream, |stream| {
+        let (client, port) = (port.clients.enter(from, to), Arc::clone(port));
+        async move {
+            match open(stream, tls, &client).await {
+                Ok(stream) => connection::serve(stream, port, client).await,
+                Err(error) => {
+                    tracing::debug!(%error, address = %client.address(), "no Redis connection");
+                    port.clients.leave(&client);
+                }
             }
+            drop(place);
         }
-        drop(place);
-    }));
-    Ok(())
+    })
 }
 
 /// Shakes hands, if this node speaks TLS, and turns those away who do not.

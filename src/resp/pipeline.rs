@@ -184,6 +184,7 @@ impl Pipeline {
         let mut slots: BTreeMap<Slot, Option<bool>> = BTreeMap::new();
         let mut groups: BTreeMap<(Option<ShardId>, Option<Slot>, bool), Group> = BTreeMap::new();
         let (mut waiting, mut taken) = (waiting.into_iter(), 0);
+        let shard_of = port.node.slot_map();
         for placed in &mut waiting {
             let Placed { slot, writes, .. } = placed;
             let waits = is_mixed
@@ -202,7 +203,7 @@ impl Pipeline {
                 self.waiting.push(placed);
                 continue;
             }
-            let shard = port.node.shard_for(slot);
+            let shard = shard_of(slot);
             // Without a map, slots may turn out to be apart.
             let apart = Some(slot).filter(|_| shard.is_none());
             let group = groups.entry((shard, apart, writes)).or_default();

@@ -145,7 +145,7 @@ impl Pop {
                     return Ok(last.unwrap_or(Output::Nil));
                 }
             };
-            match self.take(call).await {
+            match place.pop(self.take(call)).await {
                 Ok(None) => self.saw_nothing |= self.wait.awaited.len() == 1,
                 Ok(Some(answer)) => return Ok(answer),
                 Err(error) if may_pass(&error) => sleep(RETRY_PAUSE).await,
@@ -217,7 +217,7 @@ impl Pop {
             }
         };
         tokio::pin!(time_up);
-        self.client.waits(true);
+        self.client.begin_wait();
         let event = loop {
             let event = tokio::select! {
                 biased;
@@ -233,8 +233,7 @@ impl Pop {
             session.tell(wire);
             wire.send(0).await?;
         };
-        self.client.waits(false);
-        Ok(event)
+        Ok(self.client.leave_wait().map_or(event, Event::Ended))
     }
 
     /// Says why there is no answer.

@@ -16,15 +16,18 @@
 //!    change is missed.
 //! 2. Each turn ends in another look, so no item is left while somebody waits: not where a client goes away, nor where
 //!    it takes from another key.
+//! 3. Few watches look at once, and those with news do not wait for the others: a hundred thousand awaited keys delay no
+//!    other client.
 //!
 //! [`Node::wait_for_many`]: steadfast_raft::node::Node::wait_for_many
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
 use steadfast_raft::data::wait::{Awaited, Wait};
@@ -33,7 +36,7 @@ use steadfast_raft::node::api::{Consistency, RequestError};
 use steadfast_raft::node::call::Waiting;
 use steadfast_raft::runtime::{Task, spawn};
 use steadfast_raft::types::Key;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -45,11 +48,22 @@ const PLACES_PER_CONNECTION: usize = 10;
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a watch looks anyway: its replica may have moved to another node.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Most watches that look at the same time because they have news, and as many without.
+const LOOKS_MAX: usize = 128;
 
 /// All who wait at a port.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct WaitQueues {
     all: Mutex<All>,
+    urgent_looks: Semaphore,
+    routine_looks: Semaphore,
+}
+
+impl Default for WaitQueues {
+    fn default() -> Self {
+        let [urgent_looks, routine_looks] = [LOOKS_MAX; 2].map(Semaphore::new);
+        Self { all: Mutex::default(), urgent_looks, routine_looks }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +85,8 @@ struct Line {
     waiting: BTreeMap<u64, Arc<Notify>>,
     /// How many of them have a turn here.
     trying: usize,
+    /// Those of them whose pops are not on their way yet. They go one after the other, whichever threads they are on.
+    starting: BTreeSet<u64>,
     /// Has the watch look again.
     look: Arc<Notify>,
     watch: Task<()>,
@@ -114,6 +130,7 @@ impl WaitQueues {
             if let Entry::Vacant(turn) = turns.entry(*number) {
                 turn.insert(awaited.clone());
                 line.trying += 1;
+                line.starting.insert(*number);
                 told.notify_one();
                 *turns_given += 1;
             }
@@ -126,7 +143,25 @@ impl WaitQueues {
 }
 
 impl All {
+    /// Returns the key at which it is somebody's turn, once all before him have sent their pops.
+    fn key_to_pop(&self, number: u64) -> Option<Bytes> {
+        let awaited = self.turns.get(&number)?;
+        let is_next = self.lines.get(awaited)?.starting.first() == Some(&number);
+        is_next.then(|| awaited.key.clone())
+    }
+
+    fn let_next_start(&mut self, number: u64) {
+        let line = self.turns.get(&number).and_then(|awaited| self.lines.get_mut(awaited));
+        if let Some(line) = line
+            && line.starting.remove(&number)
+            && let Some(next) = line.starting.first()
+        {
+            line.waiting[next].notify_one();
+        }
+    }
+
     fn end_turn(&mut self, number: u64) {
+        self.let_next_start(number);
         let awaited = self.turns.remove(&number);
         if let Some(line) = awaited.and_then(|awaited| self.lines.get_mut(&awaited)) {
             line.trying -= 1;
@@ -151,10 +186,13 @@ impl Place {
             let line = all.lines.entry(awaited.clone()).or_insert_with(|| {
                 let look = Arc::new(Notify::new());
                 let watch = spawn(watch(Arc::clone(port), awaited.clone(), Arc::clone(&look)));
-                Line { waiting: BTreeMap::new(), trying: 0, look, watch }
+                Line { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), look, watch }
             });
+            // A new watch looks by itself.
+            if !line.waiting.is_empty() {
+                line.look.notify_one();
+            }
             line.waiting.insert(number, Arc::clone(&told));
-            line.look.notify_one();
         }
         drop(all);
         Ok(Self { port: Arc::clone(port), number, awaited, told })
@@ -162,13 +200,24 @@ impl Place {
 
     /// Waits for a turn, and returns the key that has something.
     pub(super) async fn turn(&self) -> Bytes {
+        while !self.port.lines.all().turns.contains_key(&self.number) {
+            self.told.notified().await;
+        }
+        // Has the system asked for news of the connection first: whoever has gone takes nothing.
+        yield_now().await;
         loop {
-            let turn = self.port.lines.all().turns.get(&self.number).cloned();
-            if let Some(awaited) = turn {
-                return awaited.key;
+            let key = self.port.lines.all().key_to_pop(self.number);
+            if let Some(key) = key {
+                return key;
             }
             self.told.notified().await;
         }
+    }
+
+    /// Carries out the pop of a turn. Its first step hands it to its shard, so the next one may follow then.
+    pub(super) async fn pop<T>(&self, pop: impl Future<Output = T>) -> T {
+        let let_next_start = async { self.port.lines.all().let_next_start(self.number) };
+        join(pop, let_next_start).await.0
     }
 
     /// Ends a turn that brought nothing.
@@ -199,25 +248,35 @@ impl Drop for Place {
 /// Gives turns to those in a line, for as long as there is one.
 async fn watch(port: Arc<Port>, awaited: Awaited, look: Arc<Notify>) {
     let key = Key::try_from(awaited.key.clone()).expect("it was checked to be a key");
+    let mut pause = Duration::ZERO;
+    let mut place = port.node.wait_for_many(&key);
     loop {
-        let place = port.node.wait_for_many(&key);
-        let items = items(&port, &awaited).await;
-        // Has the system asked for news of all connections first: whoever has gone leaves the line, and takes nothing.
-        yield_now().await;
-        port.lines.give(&awaited, items.unwrap_or(0));
-        let hears = matches!(place, Ok(Waiting::Here(_))) && items.is_some();
         let changed = async {
             match &place {
                 Ok(Waiting::Here(place)) => place.woken().await,
                 Ok(Waiting::Elsewhere(_)) | Err(_) => std::future::pending().await,
             }
         };
-        tokio::select! {
+        let routine = async {
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            port.lines.routine_looks.acquire().await
+        };
+        let permit = tokio::select! {
             biased;
-            () = changed => {}
-            () = look.notified() => {}
-            () = sleep(if hears { LOOK_INTERVAL_MAX } else { LOOK_INTERVAL }) => {}
-        }
+            () = changed => port.lines.urgent_looks.acquire().await,
+            () = look.notified() => port.lines.urgent_looks.acquire().await,
+            permit = routine => permit,
+        };
+        place = port.node.wait_for_many(&key);
+        let items = items(&port, &awaited).await;
+        // Others get their turn at the thread, also where the look needed no waiting.
+        yield_now().await;
+        drop(permit);
+        port.lines.give(&awaited, items.unwrap_or(0));
+        let hears = matches!(place, Ok(Waiting::Here(_))) && items.is_some();
+        pause = if hears { LOOK_INTERVAL_MAX } else { LOOK_INTERVAL };
     }
 }
 

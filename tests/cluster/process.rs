@@ -210,6 +210,18 @@ impl Process {
         kib.parse::<u64>().expect("a whole number") << 10
     }
 
+    /// Returns the ticks of processor time that its thread of this name has had.
+    pub(crate) fn ticks_of(&self, thread: &str) -> u64 {
+        let tasks = fs::read_dir(format!("/proc/{}/task", self.pid())).expect("it runs");
+        let stats =
+            tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("stat")).ok());
+        let user_ticks = |stat: String| {
+            let (_, fields) = stat.split_once(&format!("({thread}) "))?;
+            fields.split(' ').nth(11)?.parse::<u64>().ok()
+        };
+        stats.filter_map(user_ticks).sum()
+    }
+
     /// Bounds the files and sockets that it may open from now on. `None`: as many as ever.
     pub(crate) fn limit_files(&self, most: Option<u64>) {
         let pid = self.child.as_ref().map(Pid::from_child);

@@ -14,8 +14,8 @@ use super::{Fleet, Listener, Site, ports};
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
 use crate::target::{Endpoint, Route, read_tls};
-use crate::units;
 use crate::wire::Protocol;
+use crate::{machine, units};
 
 /// Starts nodes of ours, founds their cluster, and waits until leaders are where they are meant to be.
 pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
@@ -40,6 +40,8 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
     let resolve = |names: &[String]| -> Result<Vec<_>, _> {
         names.iter().map(|name| Endpoint::new(name, tls.as_ref())).collect()
     };
+    // The nodes share the cores with each other, and with the load.
+    let threads = (machine::processors() / (usize::from(spec.nodes) + 1)).clamp(1, 16);
     let mut servers = Vec::new();
     for node in 0..usize::from(spec.nodes) {
         let name = format!("{} n{}", spec.name, node + 1);
@@ -51,6 +53,7 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
             vec![
                 ("STEADFAST_REDIS".to_owned(), redis[node].clone()),
                 ("STEADFAST_REDIS_CLUSTER".to_owned(), cluster[node].clone()),
+                ("STEADFAST_THREADS".to_owned(), threads.to_string()),
             ];
         environment.extend(settings.clone());
         let program = program.clone();

@@ -9,6 +9,10 @@ use crate::command::call::{Batch, Output};
 use crate::data::Failure;
 use crate::limits;
 
+/// What a call answers that would look at more items than it was given.
+pub const TOO_MANY_LOOKS: &str =
+    "ERR this command would look at too many items at once; nothing was changed";
+
 /// What a call is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Given {
@@ -103,8 +107,7 @@ pub struct Looks(pub(super) usize);
 impl Looks {
     /// Looks at so many.
     pub fn take(&mut self, count: usize) -> Result<(), Failure> {
-        let too_many = "ERR this command would look at too many items at once; nothing was changed";
-        self.0 = self.0.checked_sub(count).ok_or(too_many)?;
+        self.0 = self.0.checked_sub(count).ok_or(TOO_MANY_LOOKS)?;
         Ok(())
     }
 }

@@ -458,8 +458,7 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
 
 /// Carries out calls that only read, until their answers have more bytes together than one may have. The rest is to
 /// be asked again.
-pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, seed: u64) -> Looked {
-    let mut given = Given::outside(seed);
+pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut given: Given) -> Looked {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
     for call in calls {
         let view = keyspace.view(now, given);

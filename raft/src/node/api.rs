@@ -199,6 +199,17 @@ pub struct WriteAnswer {
     pub facts: Facts,
     /// What came of it.
     pub result: WriteResult,
+    /// Where its time went, if the shard is led by the node that was asked.
+    pub stages: Option<Stages>,
+}
+
+/// What a write took at its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stages {
+    /// Until it was part of an entry.
+    pub queue: Duration,
+    /// From then until a majority had it on disk, and it was applied.
+    pub commit: Duration,
 }
 
 /// What came of a write that reached the state.
@@ -383,13 +394,13 @@ fn too_stale(shard: ShardId, node: NodeId, staleness_ms: Option<u64>) -> String 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Bound {
     /// Commands.
-    #[error("{} writes are in flight already", limits::PROPOSALS_INFLIGHT_MAX)]
+    #[error("too many writes are in flight already")]
     Proposals,
     /// Bytes of commands.
     #[error("{} bytes of writes are in flight already", limits::PROPOSALS_INFLIGHT_BYTES_MAX)]
     ProposalBytes,
-    /// Linearizable reads.
-    #[error("{} reads wait already", limits::READS_WAITING_MAX)]
+    /// Reads that wait for their confirmation, or long ones for their turn.
+    #[error("too many reads wait already")]
     Reads,
     /// Requests that wait for a key to change.
     #[error("{} requests wait for keys to change already", limits::KEY_WAITS_MAX)]

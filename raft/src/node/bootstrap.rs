@@ -510,7 +510,8 @@ impl Inner {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let (sender, done) = oneshot::channel();
-        self.own(runtime::spawn(async move {
+        // On the main thread, whichever asks: the tasks that look after the node begin here.
+        self.own(self.seams.threads.spawn_on(0, async move {
             // Whoever waited may have gone.
             drop(sender.send(work.await));
         }));

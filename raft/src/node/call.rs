@@ -82,9 +82,10 @@ impl Node {
         self.route == Route::Proxy && self.inner.data_shards().is_ok_and(|shards| shards.len() == 1)
     }
 
-    /// Returns the shard that should own a slot, if the map is known.
-    pub fn shard_for(&self, slot: Slot) -> Option<ShardId> {
-        self.inner.table().shard_of(slot)
+    /// Returns which shard should own each slot, as of now. None does while the map is not known.
+    pub fn slot_map(&self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
+        let table = self.inner.table();
+        move |slot| table.shard_of(slot)
     }
 
     /// Carries out operations that [`Node::parse`] has let pass, one after another with nothing between them.
@@ -279,7 +280,7 @@ fn batch(
 fn outputs(answer: Answer) -> OutputsAnswer {
     match answer {
         Answer::Outputs(answer) => answer,
-        Answer::Write(WriteAnswer { facts, result: WriteResult::Outputs(outputs) }) => {
+        Answer::Write(WriteAnswer { facts, result: WriteResult::Outputs(outputs), .. }) => {
             OutputsAnswer { facts, guarantee: Guarantee::Linearizable, outputs }
         }
         Answer::Write(_)
@@ -333,13 +334,16 @@ impl Node {
         let target =
             self.inner.target(&Operation::Read { query: Query::Get(key.clone()), consistency });
         let refuse = |refusal: Refusal| RequestError::NotApplied(refusal);
-        // A replica that has halted applies nothing, and so wakes nobody.
-        if let Some(here) = target.here.as_ref().filter(|here| here.halted().is_none()) {
+        if let Some(here) = &target.here {
             let waiting = || self.inner.shards().iter().map(Shard::waiting_requests).sum::<usize>();
             if is_requests && limits::KEY_WAITS_MAX <= waiting() {
                 return Err(refuse(Refusal::Overloaded { bound: Bound::KeyWaits }));
             }
-            return Ok(Waiting::Here(here.wait_for(key.clone(), is_requests)));
+            // In this order: a replica that halts wakes those in line once, and then nobody.
+            let place = here.wait_for(key.clone(), is_requests);
+            if here.halted().is_none() {
+                return Ok(Waiting::Here(place));
+            }
         }
         self.inner.refuse_at_once(&target).map_err(refuse)?;
         let shard = target.shard.unwrap_or(ShardId::META);

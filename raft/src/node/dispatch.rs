@@ -135,7 +135,8 @@ impl Inner {
             let full = |full| Refused::new(Reason::NotNow, format!("no room for entries: {full}"));
             wal.admit_append(bytes).map_err(full)
         };
-        network::append(self.replica(group)?.raft(), body, admit).await
+        let (shard, came) = (self.replica(group)?, Instant::now());
+        network::append(shard.raft(), body, admit, || shard.heard_from_leader(came)).await
     }
 
     async fn forwarded(&self, group: GroupId, body: Bytes) -> Result<Bytes, Refused> {

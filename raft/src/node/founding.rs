@@ -28,7 +28,7 @@ use crate::limits;
 use crate::net::Address;
 use crate::shard::Shard;
 use crate::transport::bootstrap::Claim;
-use crate::types::{Epoch, GroupId, NodeId};
+use crate::types::{Epoch, GroupId, NodeId, Role};
 
 /// Time until the next step is tried if nothing changes meanwhile.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,7 +60,8 @@ impl Inner {
     /// Takes the step that falls to this replica, if one does.
     async fn found_further(&self, shard: &Shard, record: &ShardRecord) -> Result<(), String> {
         let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
-        if shard.leads() {
+        // By what has woken this task: `leads` hears of it a moment later.
+        if shard.role() == Role::Leader {
             let (slots, epoch) = (record.slots.clone(), record.epoch);
             let own = Command::Own { slots, epoch };
             let own = Operation::Change { shard: record.group.shard, command: own };

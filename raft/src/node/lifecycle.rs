@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
 
 use super::api::Route;
@@ -69,6 +70,7 @@ impl Node {
             reads_wait: Arc::default(),
             leaders: Leaders::default(),
             pacer: Pacer::default(),
+            long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
             capacity: Capacity::new(config.settings.memory_bytes_max),
             snapshot_queue: SnapshotQueue::default(),
             stopping: AtomicBool::new(false),

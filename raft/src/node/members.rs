@@ -48,10 +48,11 @@ pub(super) async fn keep(inner: &Inner, shard: &Shard) {
     loop {
         tables.borrow_and_update();
         let before = shard.leadership();
+        let knew_members = shard.in_force().is_some();
         let settled = inner.settle(shard).await;
         let is_settled = match &settled {
             // A leader that does not know its membership yet will in a moment.
-            Ok(Step::There) => before.leader != Some(shard.me()) || shard.in_force().is_some(),
+            Ok(Step::There) => before.leader != Some(shard.me()) || knew_members,
             Ok(waits) => {
                 tracing::debug!(group = %shard.group(), ?waits, "the members are not changed yet");
                 false
@@ -71,15 +72,10 @@ pub(super) async fn keep(inner: &Inner, shard: &Shard) {
             }
             Ok(_) | Err(_) => silent_since = None,
         }
-        let led_anew = async {
-            if shard.leadership() == before {
-                shard.leadership_changed().await;
-            }
-        };
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
-            () = led_anew => {}
+            () = shard.leadership_changed_from(&before) => {}
             () = tokio::time::sleep(STEP_INTERVAL), if !is_settled => {}
         }
     }

@@ -203,6 +203,16 @@ impl Inner {
             "Commands in an entry proposed here: how well writers share one",
             &|it| &it.histograms().entry_commands,
         );
+        family(
+            "shard_queue_seconds",
+            "Seconds that the first command of an entry waited for it",
+            &|it| &it.histograms().queue_seconds,
+        );
+        family(
+            "shard_apply_seconds",
+            "Seconds that applying entries kept readers out",
+            &Shard::apply_seconds,
+        );
         family("shard_entry_seconds", "Seconds from proposing an entry to applying it", &|it| {
             &it.histograms().entry_seconds
         });

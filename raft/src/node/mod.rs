@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::shard::compaction::SnapshotQueue;
@@ -17,7 +17,7 @@ use crate::command::Command;
 use crate::data::access::Permission;
 use crate::disk::Disk;
 use crate::net::{Address, Net};
-use crate::runtime::{self, Task, watch};
+use crate::runtime::{self, Task, Threads, watch};
 use crate::shard::capacity::Capacity;
 use crate::shard::log_time::Samples;
 use crate::shard::pacer::Pacer;
@@ -136,7 +136,7 @@ impl Settings {
     }
 }
 
-/// The four doors to the outside.
+/// The four doors to the outside, and the threads to run on.
 #[derive(Clone, Debug)]
 pub struct Seams {
     /// Time.
@@ -147,6 +147,8 @@ pub struct Seams {
     pub net: Arc<dyn Net>,
     /// Snapshots.
     pub snapshots: Arc<dyn Snapshots>,
+    /// Where shards and connections of clients run.
+    pub threads: Threads,
 }
 
 /// A running node. Cheap to clone; all clones are one node.
@@ -184,6 +186,8 @@ struct Inner {
     reads_wait: Arc<Notify>,
     leaders: Leaders,
     pacer: Pacer,
+    /// A permit for each read that may be carried out beside the runtimes.
+    long_reads: Arc<Semaphore>,
     /// What the replicas here hold, and may.
     capacity: Capacity,
     snapshot_queue: SnapshotQueue,
@@ -228,6 +232,11 @@ impl Node {
     /// Returns its timers, sizes and bounds.
     pub fn settings(&self) -> &Settings {
         &self.inner.config.settings
+    }
+
+    /// Returns its threads, which connections of clients share.
+    pub fn threads(&self) -> &Threads {
+        &self.inner.seams.threads
     }
 
     /// Changes a key.

@@ -263,11 +263,13 @@ impl Inner {
             reads_wait: Arc::clone(&self.reads_wait),
             pressure,
             pacer: self.pacer.clone(),
+            long_reads: Arc::clone(&self.long_reads),
             turns: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
             history_bytes_max: self.history_bytes_max(),
         };
-        let shard = Shard::open(parts).await?;
+        let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));
+        let shard = self.seams.threads.spawning_on(thread, opening).await?;
         self.list(shard.clone());
         tracing::info!(%group, %me, "replica open");
         Ok(Some(shard))

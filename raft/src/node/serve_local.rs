@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Inner;
 use super::api::{
     Answer, Bound, Consistency, Facts, Found, Guarantee, Operation, OutputsAnswer, Query,
-    ReadAnswer, Refusal, RequestError, Scanned, UnknownOutcome, WriteAnswer, WriteResult,
+    ReadAnswer, Refusal, RequestError, Scanned, Stages, UnknownOutcome, WriteAnswer, WriteResult,
 };
 use crate::command::codec::fields::{get_option, put_option};
 use crate::command::codec::{self, DecodeError};
@@ -151,6 +151,8 @@ impl Inner {
         let id = shard.group().shard;
         let room = self.admit(shard, &command)?;
         let done = shard.write(command, room, deadline).await.map_err(|failure| match failure {
+            // A majority is there: what held it up were the writes before it.
+            WriteFailure::Withdrawn if self.is_confirmed(shard) => overloaded(Bound::Proposals),
             WriteFailure::NotLeader | WriteFailure::Withdrawn => AttemptError::Retry(None),
             WriteFailure::Overloaded(Overload::Count) => overloaded(Bound::Proposals),
             WriteFailure::Overloaded(Overload::Bytes) => overloaded(Bound::ProposalBytes),
@@ -166,13 +168,13 @@ impl Inner {
                 UnknownOutcome::Halted { shard: id, why }.into()
             }
         })?;
-        self.written(shard, done)
+        self.written(shard, done, started)
     }
 
     /// Turns the reply of the state into an answer. A shard that does not own the slot has not
     /// applied the command.
-    fn written(&self, shard: &Shard, done: Done) -> Result<Answer, AttemptError> {
-        let Done { reply, term } = done;
+    fn written(&self, shard: &Shard, done: Done, started: Instant) -> Result<Answer, AttemptError> {
+        let Done { reply, term, proposed } = done;
         let expires_in =
             |deadline: LogTime| TtlMs(deadline.0.saturating_sub(reply.log_time.0).max(1));
         let result = match reply.result {
@@ -211,7 +213,8 @@ impl Inner {
             map_epoch,
             ..self.facts(shard)
         };
-        Ok(Answer::Write(WriteAnswer { facts, result }))
+        let stages = Some(Stages { queue: proposed - started, commit: proposed.elapsed() });
+        Ok(Answer::Write(WriteAnswer { facts, result, stages }))
     }
 
     /// Decides whether a command may be proposed at all.

@@ -25,9 +25,11 @@ use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 
 pub mod freezer;
+mod threads;
 pub mod watch;
 
 use self::freezer::Freezer;
+pub use self::threads::{StopOnDrop, Threads};
 
 /// tokio, with numbers drawn from the seeds of tasks.
 type Seeded = DeterministicRng<TokioRuntime>;

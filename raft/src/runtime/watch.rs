@@ -2,7 +2,7 @@
 //!
 //! The value and its lock are those of tokio's own channel. The versions and the waiting are ours:
 //! tokio spreads the waiters of a channel over eight lists, chosen at random, to spare locks on many
-//! threads. Our nodes have one thread, and a simulation must repeat (decision 16). Besides, openraft sets
+//! threads. Ours have few waiters, and a simulation must repeat (decision 16). Besides, openraft sets
 //! several such values with every entry, and tokio's eight lists, always empty, took more than a
 //! hundredth of a node's processor time. So tokio is always told that nothing has changed.
 //!

@@ -67,6 +67,15 @@ impl Shard {
         Some(QuorumCheck { vote: stored, voters, confirmed_by: BTreeSet::from([self.me()]) })
     }
 
+    /// Returns whether this replica is its own majority, and so needs no round.
+    pub(super) fn confirms_itself(&self) -> bool {
+        let metrics = self.inner.server_metrics.borrow_watched();
+        let sets = metrics.membership_config.membership().get_joint_config();
+        let is_alone = sets.iter().all(|set| set.len() == 1);
+        drop(metrics);
+        is_alone && self.quorum_check().is_some_and(|check| check.is_confirmed())
+    }
+
     /// Returns whether a majority has followed this replica, each by taking a message that left after
     /// a moment that counts.
     pub fn is_followed(&self, counts: impl Fn(Moment) -> bool) -> bool {

@@ -41,20 +41,26 @@ pub struct Counts {
 pub struct Histograms {
     /// Commands in an entry.
     pub entry_commands: Histogram,
+    /// Seconds that the first of them waited for it.
+    pub queue_seconds: Histogram,
     /// Seconds from an entry's proposal until it was committed and applied here.
     pub entry_seconds: Histogram,
     /// Seconds that a round of read confirmation took, those that failed included.
     pub round_seconds: Histogram,
 }
 
+/// Returns a histogram of times: from 0.1 ms, doubling, to 13 s.
+pub(super) fn seconds() -> Histogram {
+    Histogram::new(exponential_buckets(0.000_1, 2.0, 18))
+}
+
 impl Default for Histograms {
     fn default() -> Self {
-        // From 0.1 ms, doubling, to 13 s.
-        let seconds = || Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
         let commands = std::iter::successors(Some(1), |count| Some(2 * count));
         let commands = commands.take_while(|&count| count <= limits::ENTRY_COMMANDS_MAX);
         Self {
             entry_commands: Histogram::new(commands.map(|count| count as f64)),
+            queue_seconds: seconds(),
             entry_seconds: seconds(),
             round_seconds: seconds(),
         }
@@ -82,6 +88,11 @@ impl Counting {
         self.entries.fetch_add(1, Ordering::Relaxed);
         self.commands.fetch_add(commands as u64, Ordering::Relaxed);
         self.histograms.entry_commands.observe(commands as f64);
+    }
+
+    /// Counts how long the first command of an entry waited for it.
+    pub fn queued(&self, waited: Duration) {
+        self.histograms.queue_seconds.observe(waited.as_secs_f64());
     }
 
     /// Counts an entry that was applied so long after its proposal.

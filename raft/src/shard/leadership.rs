@@ -24,9 +24,9 @@
 //! for it before it campaigns; so it is committed in the next term, and openraft, which keeps those
 //! who wait for a former leader's entries, answers them here.
 
+use std::sync::PoisonError;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::{Instant as _, ServerState};
@@ -94,20 +94,44 @@ impl Shard {
     /// Has the replica send heartbeats, if it leads, to those whose last answer is older than half a
     /// heartbeat's interval.
     ///
-    /// It does not wait: where the replica is too busy to listen it misses a beat.
+    /// It does not wait: beats that come while the replica is busy are one.
     pub fn beat(&self) {
-        if self.leads() {
-            // An error says that the replica stopped.
-            drop(self.inner.raft.trigger().heartbeat().now_or_never());
+        let leads = self.leads();
+        if leads {
+            self.inner.beat.notify_one();
+        }
+        // All that openraft does on its ticks is to see whether an election is due, and they were most of what an idle
+        // replica cost. None is due within `election_min` of a leader's message: they are back on before that.
+        let heard = *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_led = heard.is_some_and(|at| at.elapsed() < self.inner.timers.answer());
+        self.raft().runtime_config().tick(!leads && !is_led);
+    }
+
+    /// Notes that a message of the leader came at this time, and was not refused for its term.
+    pub fn heard_from_leader(&self, at: Instant) {
+        *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
+    }
+
+    /// Passes beats on to openraft, until the replica stops.
+    pub(super) async fn send_beats(self) {
+        loop {
+            self.inner.beat.notified().await;
+            if self.inner.raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
         }
     }
 
     /// Waits until what [`Shard::leadership`] returns may have changed.
     pub async fn leadership_changed(&self) {
+        self.leadership_changed_from(&self.leadership()).await;
+    }
+
+    /// Waits until it is not `before`. For those who have acted on that: on another thread it may have changed since.
+    pub async fn leadership_changed_from(&self, before: &Leadership) {
         // The other channel changes with each entry and tick, and a wait for it costs an idle shard.
         let mut metrics = self.inner.server_metrics.clone();
-        let before = self.leadership();
-        while before == self.leadership() {
+        while *before == self.leadership() {
             if metrics.changed().await.is_err() {
                 // The replica stopped: there is nothing more to see.
                 return std::future::pending().await;
@@ -286,9 +310,10 @@ impl Shard {
 
     /// Waits until another replica leads.
     async fn led_by_another(&self) {
-        let me = self.me();
-        while self.leadership().leader.is_none_or(|leader| leader == me) {
-            self.leadership_changed().await;
+        let mut seen = self.leadership();
+        while seen.leader.is_none_or(|leader| leader == self.me()) {
+            self.leadership_changed_from(&seen).await;
+            seen = self.leadership();
         }
     }
 }

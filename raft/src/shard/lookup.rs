@@ -1,5 +1,7 @@
 //! The two things that a client asks of a shard: change a key, look a key up.
 
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::ForwardReason;
@@ -14,6 +16,8 @@ use crate::command::call::{Call, Output};
 use crate::command::transaction::{Check, Test};
 use crate::command::{Command, Condition};
 use crate::data::collection::Held;
+use crate::data::given::{Given, TOO_MANY_LOOKS};
+use crate::limits;
 use crate::mutant::Mutant;
 use crate::runtime;
 use crate::state::{State, Stored};
@@ -104,7 +108,17 @@ pub enum Found {
     Outputs(Vec<Output>),
 }
 
+/// What came of a lookup. The inner error is the deadline of a key that is present in the state but due by the leader's
+/// clock: the state must move on first.
+type Looked = Result<Result<Lookup, LogTime>, ReadFailure>;
+
 impl Lookup {
+    /// Whether a call needed to look at more items than it was given.
+    fn ran_out_of_looks(&self) -> bool {
+        let Found::Outputs(outputs) = &self.found else { return false };
+        outputs.iter().any(|it| matches!(it, Output::Failed(why) if why == TOO_MANY_LOOKS))
+    }
+
     /// Returns how many answers it has, and how many of them say that there is nothing.
     fn found_and_missed(&self) -> (u64, u64) {
         match &self.found {
@@ -185,7 +199,8 @@ impl Shard {
             self.confirm(deadline).await?;
         }
         loop {
-            match self.look_up_as_of(query, || self.time().stamp(&self.voters()))? {
+            match self.look_up_as_of(query, |_| self.time().stamp(&self.voters()), deadline).await?
+            {
                 Ok(lookup) => {
                     self.inner.evicting.found(|| lookup.keys_found(query));
                     return Ok(lookup);
@@ -204,7 +219,7 @@ impl Shard {
         let asked = async { self.inner.leases.ask()?.answer().await };
         match tokio::time::timeout_at(deadline, asked).await {
             Ok(Ok(true)) => {
-                let lookup = self.look_up(query)?;
+                let lookup = self.look_up(query, deadline).await?;
                 self.inner.evicting.found(|| lookup.keys_found(query));
                 Ok(Some(lookup))
             }
@@ -224,23 +239,58 @@ impl Shard {
     }
 
     /// Looks something up in the state as it is. What is shown of a time to live is at least 1 ms.
-    pub(super) fn look_up(&self, query: &Query) -> Result<Lookup, ReadFailure> {
-        let content = self.content();
-        let found = look(&content.state, query, || Some(content.state.now()))?;
-        Ok(lookup(&content.state, found.expect("what exists now is not due")))
-    }
-
-    /// Looks something up as of the leader's clock, which only a time to live needs. The inner error is
-    /// the deadline of a key that is present in the state but due by that clock: the state must move on
-    /// first.
-    pub(super) fn look_up_as_of(
+    pub(super) async fn look_up(
         &self,
         query: &Query,
-        stamp: impl FnOnce() -> Option<LogTime>,
-    ) -> Result<Result<Lookup, LogTime>, ReadFailure> {
-        let content = self.content();
-        let found = look(&content.state, query, stamp)?;
-        Ok(found.map(|found| lookup(&content.state, found)))
+        deadline: Instant,
+    ) -> Result<Lookup, ReadFailure> {
+        let found = self.look_up_as_of(query, |state| Some(state.now()), deadline).await?;
+        Ok(found.expect("what exists now is not due"))
+    }
+
+    /// Looks something up as of the leader's clock, which only a time to live needs.
+    pub(super) async fn look_up_as_of(
+        &self,
+        query: &Query,
+        stamp: impl Fn(&State) -> Option<LogTime>,
+        deadline: Instant,
+    ) -> Looked {
+        let calls = match query {
+            Query::Get(key) => return get(&self.content().state, key, stamp),
+            Query::Run(calls) => calls,
+        };
+        let given = Given::outside(runtime::random().random());
+        let quick = Given { looks_max: limits::QUICK_LOOKS_MAX / calls.len().max(1), ..given };
+        let looked = {
+            let state = &self.content().state;
+            run(state, calls, stamp(state), quick)
+        };
+        if !matches!(&looked, Ok(Ok(lookup)) if lookup.ran_out_of_looks()) {
+            return looked;
+        }
+        Box::pin(self.run_long(calls.clone(), stamp, given, deadline)).await
+    }
+
+    /// Carries out calls that take long, on a view and off the runtime: they hold up neither writes nor other clients.
+    async fn run_long(
+        &self,
+        calls: Vec<Call>,
+        stamp: impl Fn(&State) -> Option<LogTime>,
+        given: Given,
+        deadline: Instant,
+    ) -> Looked {
+        let permit = Arc::clone(&self.inner.long_reads).acquire_owned();
+        let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, permit).await else {
+            return Err(ReadFailure::Overloaded);
+        };
+        let view = self.content().state.clone();
+        let stamp = stamp(&view);
+        let running = self.inner.replica.thread().run(move || {
+            // Held here, for the work goes on when its client has gone.
+            let _permit = permit;
+            Ok::<_, io::Error>(run(&view, &calls, stamp, given))
+        });
+        running.await.expect("a panic in a read is one of its request")
     }
 
     /// Decides a condition by the state here, as a mutant does, and takes it off where it holds; of a
@@ -308,33 +358,24 @@ fn lookup(state: &State, found: Found) -> Lookup {
     Lookup { found, applied: state.applied(), log_time: state.now(), epoch: state.epoch() }
 }
 
-fn look(
-    state: &State,
-    query: &Query,
-    stamp: impl FnOnce() -> Option<LogTime>,
-) -> Result<Result<Found, LogTime>, ReadFailure> {
-    let stamp = || match stamp() {
-        Some(stamp) => Ok(stamp.max(state.now())),
-        None => Err(ReadFailure::NotLeader),
-    };
-    let key = match query {
-        Query::Get(key) => key,
-        Query::Run(calls) => {
-            let outputs = state.read(calls, stamp()?, runtime::random().random());
-            let outputs = outputs.map_err(|error| ReadFailure::NotOwner(error.epoch))?;
-            return Ok(outputs.map(Found::Outputs));
-        }
-    };
-    let Some(stored) = owned(state, key)? else { return Ok(Ok(Found::Value(None))) };
+fn run(state: &State, calls: &[Call], stamp: Option<LogTime>, given: Given) -> Looked {
+    let now = stamp.ok_or(ReadFailure::NotLeader)?.max(state.now());
+    let outputs = state.read(calls, now, given);
+    let outputs = outputs.map_err(|error| ReadFailure::NotOwner(error.epoch))?;
+    Ok(outputs.map(|outputs| lookup(state, Found::Outputs(outputs))))
+}
+
+fn get(state: &State, key: &Key, stamp: impl Fn(&State) -> Option<LogTime>) -> Looked {
+    let Some(stored) = owned(state, key)? else { return Ok(Ok(lookup(state, Found::Value(None)))) };
     let mut expires_in = None;
     if let Some(due) = stored.deadline() {
-        let left_ms = due.0.saturating_sub(stamp()?.0);
-        if left_ms == 0 {
+        let now = stamp(state).ok_or(ReadFailure::NotLeader)?.max(state.now());
+        if due <= now {
             return Ok(Err(due));
         }
-        expires_in = Some(TtlMs(left_ms));
+        expires_in = Some(TtlMs(due.0 - now.0));
     }
-    Ok(Ok(Found::Value(Some((stored.held(), stored.revision(), expires_in)))))
+    Ok(Ok(lookup(state, Found::Value(Some((stored.held(), stored.revision(), expires_in))))))
 }
 
 /// Looks a key up, whose slot must be the shard's.

@@ -11,10 +11,13 @@ use std::{fmt, io};
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use prometheus_client::metrics::histogram::Histogram;
+use tokio::time::Instant;
 
 use super::capacity::Capacity;
 use super::compaction::SnapshotQueue;
 use super::content::{Content, Membership};
+use super::counts;
 use super::history::{Cursor, History};
 use super::snapshot_data::SnapshotData;
 use super::snapshots::ShardSnapshots;
@@ -52,6 +55,8 @@ pub struct Replica {
     pub waits: KeyWaits,
     /// Its recent events.
     pub history: Arc<History>,
+    /// Seconds for which entries held the state, batch by batch.
+    pub(super) apply_seconds: Histogram,
 }
 
 /// How far a replica has come, for those who wait.
@@ -90,6 +95,7 @@ impl Replica {
             halted: OnceLock::new(),
             thread,
             waits: KeyWaits::default(),
+            apply_seconds: counts::seconds(),
         }
     }
 
@@ -195,7 +201,7 @@ impl Machine {
         let mut answers = Vec::with_capacity(batch.len());
         let wall = || LogTime(self.time.clock().wall_ms());
         let stamp = Mutant::WallClockInApply.is_on().then(wall);
-        let mut content = self.replica.write();
+        let (mut content, began) = (self.replica.write(), Instant::now());
         for item in batch {
             let (entry, responder) = item?;
             if Mutant::SnapshotMissesLast.is_on() {
@@ -217,7 +223,9 @@ impl Machine {
         }
         let progress = Progress::of(&content);
         self.replica.count_bytes(content.state.bytes());
+        // First: those who wait for progress lock the content while they look at it.
         drop(content);
+        self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
         self.time.observe_applied(progress.now);
         self.replica.applied.send_replace(progress);
         for (responder, replies) in answers {

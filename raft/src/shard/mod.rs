@@ -22,11 +22,14 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLockReadGuard};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::EmptyNode;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::{Config, Raft, SnapshotPolicy};
-use tokio::sync::{Notify, mpsc};
+use prometheus_client::metrics::histogram::Histogram;
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::time::Instant;
 
 pub mod campaign;
 pub mod capacity;
@@ -141,6 +144,8 @@ pub struct Parts {
     pub pressure: watch::Receiver<Pressure>,
     /// The pace of the node's entries.
     pub pacer: Pacer,
+    /// A permit for each read of the node that may be carried out beside the runtimes.
+    pub long_reads: Arc<Semaphore>,
     /// Whose turn it is on the node to build a snapshot.
     pub turns: SnapshotQueue,
     /// What the node's replicas hold, and may.
@@ -167,6 +172,7 @@ struct Inner {
     snapshots: ShardSnapshots,
     proposer: Proposer,
     reads: Reads,
+    long_reads: Arc<Semaphore>,
     leases: SharedQuestions<bool>,
     indexes: SharedQuestions<Option<ReadIndex>>,
     freshness: Freshness,
@@ -180,6 +186,10 @@ struct Inner {
     timers: Timers,
     /// Rung when the leader's process seems to be gone.
     lost_leader: Notify,
+    /// Rung when heartbeats are due.
+    beat: Notify,
+    /// When the last message came of a leader that this replica follows.
+    leader_heard: Mutex<Option<Instant>>,
     snapshot_askers: mpsc::Sender<compaction::SnapshotRequester>,
     turns: SnapshotQueue,
     tasks: Mutex<Vec<Task<()>>>,
@@ -251,6 +261,7 @@ impl Shard {
                 snapshots,
                 proposer,
                 reads: Reads::new(parts.reads_wait),
+                long_reads: parts.long_reads,
                 leases,
                 indexes,
                 freshness: Freshness::new(time.clock()),
@@ -262,6 +273,8 @@ impl Shard {
                 counts,
                 timers,
                 lost_leader: Notify::new(),
+                beat: Notify::new(),
+                leader_heard: Mutex::default(),
                 snapshot_askers,
                 turns: parts.turns.clone(),
                 tasks: Mutex::default(),
@@ -270,15 +283,25 @@ impl Shard {
         shard.own(runtime::spawn(propose_loop.run()));
         shard.own(runtime::spawn(Lease { shard: shard.clone(), wakefulness }.run(lease_asked)));
         shard.own(runtime::spawn(read_index::run(shard.clone(), index_asked)));
-        shard.own(runtime::spawn(stale::run(shard.clone())));
-        shard.own(runtime::spawn(guard.lift(shard.raft().clone())));
-        shard.own(runtime::spawn(time::propose_ticks(shard.clone())));
-        shard.own(runtime::spawn(counts::leader_changes(shard.clone())));
-        shard.own(runtime::spawn(campaign::run(shard.clone())));
-        shard.own(runtime::spawn(compaction::keep_room(shard.clone(), parts.pressure.clone())));
-        let snapshots = compaction::run(shard.clone(), parts.turns, parts.pressure, askers);
-        shard.own(runtime::spawn(snapshots));
+        shard.start_upkeep(parts.pressure, askers);
         Ok(shard)
+    }
+
+    /// Starts the tasks that no client waits for.
+    fn start_upkeep(
+        &self,
+        pressure: watch::Receiver<Pressure>,
+        askers: mpsc::Receiver<compaction::SnapshotRequester>,
+    ) {
+        self.own(runtime::spawn(stale::run(self.clone())));
+        self.own(runtime::spawn(self.inner.guard.lift(self.raft().clone())));
+        self.own(runtime::spawn(time::propose_ticks(self.clone())));
+        self.own(runtime::spawn(counts::leader_changes(self.clone())));
+        self.own(runtime::spawn(campaign::run(self.clone())));
+        self.own(runtime::spawn(compaction::keep_room(self.clone(), pressure.clone())));
+        let turns = self.inner.turns.clone();
+        self.own(runtime::spawn(compaction::run(self.clone(), turns, pressure, askers)));
+        self.own(runtime::spawn(self.clone().send_beats()));
     }
 
     /// Returns its group.
@@ -343,6 +366,11 @@ impl Shard {
         self.inner.counts.histograms()
     }
 
+    /// Returns how long applying entries took.
+    pub fn apply_seconds(&self) -> &Histogram {
+        &self.inner.replica.apply_seconds
+    }
+
     /// Founds the group with these replicas. Idempotent: a group that exists stays as it is.
     pub async fn found(&self, replicas: &[ReplicaId]) -> Result<(), ShardError> {
         let nodes: BTreeMap<u64, EmptyNode> =
@@ -382,12 +410,13 @@ impl Shard {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.group(), %error, "the replica did not stop cleanly");
         }
-        for task in self.tasks().drain(..) {
-            task.abort();
-        }
+        let tasks = std::mem::take(&mut *self.tasks());
+        tasks.iter().for_each(Task::abort);
         self.inner.reads.close();
         // Nothing is applied here any more: whoever waits for a key must do so elsewhere.
         self.inner.replica.waits.wake_all();
+        // One may still be at work on another thread, and the caller may be about to erase the log.
+        join_all(tasks).await;
     }
 
     /// Ends `task` when the shard stops.

@@ -26,6 +26,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, ForwardReason};
 use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ServerState};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -64,6 +65,8 @@ pub struct Done {
     pub reply: Reply,
     /// The term that the entry was proposed in.
     pub term: Term,
+    /// When that was.
+    pub proposed: Instant,
 }
 
 /// Whom a reply goes to.
@@ -79,6 +82,7 @@ struct Proposal {
 /// Who waits for what becomes of a command, and what is held until then.
 #[derive(Debug)]
 struct Waiting {
+    since: Instant,
     bytes: usize,
     ticket: Ticket,
     room: Room,
@@ -196,13 +200,17 @@ impl Proposer {
         let (sender, reply) = oneshot::channel();
         let ticket = Ticket::default();
         let ticket_here = ticket.clone();
-        let waiting = Waiting { bytes, ticket: ticket_here, room, reply: sender };
+        let waiting =
+            Waiting { since: Instant::now(), bytes, ticket: ticket_here, room, reply: sender };
         let proposal = Proposal { command, waiting };
         self.pacer.queued();
-        if self.queue.try_send(proposal).is_err() {
+        if let Err(error) = self.queue.try_send(proposal) {
             self.pacer.dequeued(1);
             self.held.release(bytes);
-            return Err(Overload::Count);
+            let TrySendError::Closed(refused) = error else { return Err(Overload::Count) };
+            // The replica has just stopped: another may take it.
+            let lost = ProposalError::NotAppended(ForwardReason::NotLeader);
+            drop(refused.waiting.reply.send(Err(lost)));
         }
         Ok(Submitted { ticket, reply })
     }
@@ -313,6 +321,9 @@ impl ProposeLoop {
         let left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
         entry.eviction = self.evicting.next(left_bytes);
         let bytes = waiting.iter().map(|it| it.bytes).sum();
+        if let Some(first) = waiting.first() {
+            self.counts.queued(first.since.elapsed());
+        }
         let (mut replies, rooms): (Vec<_>, Vec<_>) =
             waiting.into_iter().map(|it| (it.reply, it.room)).unzip();
         let (count, pacer) = (entry.commands.len(), self.pacer.clone());
@@ -332,7 +343,7 @@ impl ProposeLoop {
                 // Before they are: who is back already would be expected a second time.
                 pacer.answered(count, took);
             }
-            answer(replies, script_replies, result);
+            answer(replies, script_replies, proposed, result);
             held.release(bytes);
             drop(done);
         }));
@@ -361,7 +372,7 @@ impl ProposeLoop {
         let term = types::vote(&self.raft.metrics().borrow_watched().vote).term;
         let nobody = clients.iter().map(|_| oneshot::channel().0).collect();
         for (client, reply) in clients.into_iter().zip(state.apply(entry).replies) {
-            drop(client.send(Ok(Done { reply, term })));
+            drop(client.send(Ok(Done { reply, term, proposed: Instant::now() })));
         }
         nobody
     }
@@ -404,6 +415,7 @@ impl Drop for ProposeLoop {
 fn answer(
     clients: Vec<Client>,
     script_replies: Vec<Option<ScriptReply>>,
+    proposed: Instant,
     result: ClientWriteResult<Types>,
 ) {
     match result {
@@ -418,7 +430,7 @@ fn answer(
                     Some(of_script) => of_script.check(&reply),
                     None => reply,
                 };
-                drop(client.send(Ok(Done { reply, term })));
+                drop(client.send(Ok(Done { reply, term, proposed })));
             }
         }
         Err(error) => {

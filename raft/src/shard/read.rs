@@ -91,7 +91,9 @@ impl Shard {
     /// Others may have shown more than is applied here: see [`super::read_index`].
     pub(super) async fn confirm_state(&self) -> Confirmed {
         let shown = self.inner.network.told_committed();
-        self.inner.reads.confirm().await?;
+        if !self.confirms_itself() {
+            self.inner.reads.confirm().await?;
+        }
         if !self.has_applied(shown) {
             let mut progress = self.progress();
             let applied = progress.wait_for(|_| self.has_applied(shown));

@@ -116,7 +116,7 @@ impl Shard {
             if self.halted().is_some() {
                 return Err(ReadFailure::Halted);
             }
-            match self.look_up_as_of(query, || Some(index.stamp))? {
+            match self.look_up_as_of(query, |_| Some(index.stamp), deadline).await? {
                 Ok(lookup) => return Ok(older(lookup, answered)),
                 Err(due) => self.passed(due, deadline).await?,
             }

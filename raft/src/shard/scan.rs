@@ -105,7 +105,7 @@ impl Shard {
             }
             Ok(stretch)
         };
-        self.stale(look, max, deadline).await
+        self.stale(|| std::future::ready(look()), max, deadline).await
     }
 }
 

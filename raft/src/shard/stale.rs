@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::Shard;
 use super::history::History;
@@ -72,12 +72,20 @@ impl Freshness {
         }
     }
 
-    /// Returns how old the state is at most, rounded up to milliseconds: at least 1 ms.
+    fn fresh_at(&self) -> Option<Duration> {
+        self.known.borrow().fresh_at
+    }
+
+    /// Returns how old the state is at most.
     fn staleness(&self) -> Option<Duration> {
-        let fresh_at = self.known.borrow().fresh_at?;
+        Some(self.age(self.fresh_at()?))
+    }
+
+    /// Returns the time since a boottime, rounded up to milliseconds: at least 1 ms.
+    fn age(&self, fresh_at: Duration) -> Duration {
         let age = self.clock.boottime().saturating_sub(fresh_at);
         let whole = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        Some(Duration::from_millis(whole.saturating_add(1)))
+        Duration::from_millis(whole.saturating_add(1))
     }
 
     /// Notes that somebody reads.
@@ -110,24 +118,24 @@ impl Shard {
         max: Option<Duration>,
         deadline: Instant,
     ) -> Result<(Lookup, Duration), ReadFailure> {
-        self.stale(|| self.look_up(query), max, deadline).await
+        self.stale(|| self.look_up(query, deadline), max, deadline).await
     }
 
     /// Returns what `look` finds in the state as it is, if that is not older than `max`, and how old it is
     /// at most. Tries once to get fresh enough.
-    pub(super) async fn stale<T>(
+    pub(super) async fn stale<T, F: Future<Output = Result<T, ReadFailure>>>(
         &self,
-        look: impl Fn() -> Result<T, ReadFailure>,
+        look: impl Fn() -> F,
         max: Option<Duration>,
         deadline: Instant,
     ) -> Result<(T, Duration), ReadFailure> {
         self.inner.freshness.want();
-        if let Some(answer) = self.if_fresh(&look, max)? {
+        if let Some(answer) = self.if_fresh(&look, max).await? {
             return Ok(answer);
         }
         // At the deadline it is as fresh as it is.
         drop(timeout_at(deadline, self.inner.freshness.refreshed()).await);
-        let answer = self.if_fresh(&look, max)?;
+        let answer = self.if_fresh(&look, max).await?;
         answer.ok_or_else(|| ReadFailure::TooStale(self.inner.freshness.staleness()))
     }
 
@@ -155,20 +163,18 @@ impl Shard {
         }
     }
 
-    fn if_fresh<T>(
+    async fn if_fresh<T, F: Future<Output = Result<T, ReadFailure>>>(
         &self,
-        look: &impl Fn() -> Result<T, ReadFailure>,
+        look: &impl Fn() -> F,
         max: Option<Duration>,
     ) -> Result<Option<(T, Duration)>, ReadFailure> {
         if self.halted().is_some() {
             return Err(ReadFailure::Halted);
         }
-        if self.inner.freshness.staleness().is_none() {
-            return Ok(None);
-        }
-        let found = look()?;
-        // The age is as of the answer, so it is taken last; the state can only have become fresher.
-        let Some(age) = self.inner.freshness.staleness() else { return Ok(None) };
+        // Before the look: what the replica learns meanwhile is not in what was found.
+        let Some(fresh_at) = self.inner.freshness.fresh_at() else { return Ok(None) };
+        let found = look().await?;
+        let age = self.inner.freshness.age(fresh_at);
         Ok(max.is_none_or(|max| age <= max).then_some((found, age)))
     }
 
@@ -198,7 +204,12 @@ pub async fn run(shard: Shard) {
         shard.refresh().await;
         // Without any age it goes on at once: a majority may be lost soon after the start.
         if !freshness.is_wanted() && freshness.staleness().is_some() {
-            let idle = timeout_at(began + IDLE_INTERVAL, freshness.wanted.notified());
+            // At the same moment as the node's other replicas: they share packets, and the leader's round.
+            let past_ns = freshness.clock.boottime().as_nanos() % IDLE_INTERVAL.as_nanos();
+            let idle = timeout(
+                IDLE_INTERVAL - Duration::from_nanos_u128(past_ns),
+                freshness.wanted.notified(),
+            );
             drop(idle.await);
         }
         sleep_until(began + REFRESH_INTERVAL).await;

@@ -110,13 +110,12 @@ impl State {
         Ok(self.keyspace.get(key))
     }
 
-    /// Carries out calls that only read, at the leader's time `now`, and answers as many as have room. Those that
-    /// choose at random draw from `seed`.
-    pub fn read(&self, calls: &[Call], now: LogTime, seed: u64) -> Result<Looked, NotOwner> {
+    /// Carries out calls that only read, at the leader's time `now`, and answers as many as have room.
+    pub fn read(&self, calls: &[Call], now: LogTime, given: Given) -> Result<Looked, NotOwner> {
         if !self.owns_keys(calls.iter().flat_map(Call::keys)) {
             return Err(NotOwner { epoch: self.epoch });
         }
-        Ok(data::look(calls, &self.keyspace, now, seed))
+        Ok(data::look(calls, &self.keyspace, now, given))
     }
 
     /// Returns the keys at `from` and above that exist here, ascending, those excepted that another

@@ -21,6 +21,7 @@ use steadfast_raft::disk::{Disk, SimDisk};
 use steadfast_raft::net::sim::Fabric;
 use steadfast_raft::net::{Address, SimNet};
 use steadfast_raft::node::{Node, NodeConfig, Seams, Settings};
+use steadfast_raft::runtime::Threads;
 use steadfast_raft::runtime::freezer::Freezer;
 use steadfast_raft::runtime::watch;
 use steadfast_raft::snapshot::PlainSnapshots;
@@ -170,6 +171,7 @@ impl Machine {
         let data = PathBuf::from("/data");
         let snapshots = snapshots(&disk, &data)?;
         let seams = Seams {
+            threads: Threads::default(),
             clock: Arc::<SimClock>::clone(&self.clock),
             disk,
             net: Arc::new(self.seen(self.network.seen_from(self.index))),

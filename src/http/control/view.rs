@@ -30,9 +30,12 @@ pub(super) fn of_status(
     }
 }
 
-/// Returns what a node knows of all nodes: `status` and `facts` are of the same moment.
+/// Returns what a node knows of all nodes. One that came or went between `status` and `facts` is left out.
 pub(super) fn of_nodes(status: &Status, facts: &[NodeFacts]) -> wire::NodesView {
-    let both = status.nodes.iter().zip(facts);
+    let both = status
+        .nodes
+        .iter()
+        .filter_map(|it| Some((it, facts.iter().find(|of| of.node == it.node)?)));
     wire::NodesView {
         cluster: status.member.map(|(cluster, _)| cluster.to_string()),
         node: status.member.map(|(_, node)| node.0),
@@ -98,7 +101,6 @@ fn of_node(node: &NodeStatus) -> wire::NodeView {
 }
 
 fn of_facts(status: &NodeStatus, facts: &NodeFacts) -> wire::NodeDetails {
-    assert_eq!(status.node, facts.node, "both list the same nodes in the same order");
     let told = facts.told_ms_ago.is_some();
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let count = |leads: bool| {

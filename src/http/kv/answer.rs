@@ -390,7 +390,7 @@ mod tests {
     }
 
     fn written_with(result: WriteResult) -> Response {
-        written(&WriteAnswer { facts: facts(), result }, None)
+        written(&WriteAnswer { facts: facts(), result, stages: None }, None)
     }
 
     /// Returns the headers as lines, sorted.
@@ -628,7 +628,8 @@ mod tests {
         let why = Obstacle::Uncounted(past);
         let aborted = WriteResult::Aborted(Aborted { succeeded: true, step: 0, why });
         for result in [WriteResult::Uncounted(past), aborted] {
-            let response = written(&WriteAnswer { facts: facts(), result }, Some(1_001));
+            let response =
+                written(&WriteAnswer { facts: facts(), result, stages: None }, Some(1_001));
             assert_eq!(response.headers().get("retry-after"), Some(&2.into()));
             assert_eq!(problem(response).await.expires_in_ms, Some(1_001));
         }

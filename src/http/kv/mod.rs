@@ -148,7 +148,13 @@ async fn run_command(node: &Node, request: Request) -> Handled {
 
 async fn write(node: &Node, command: Command, deadline: Instant, uri: &Uri) -> Handled {
     match incr::write(node, command, deadline).await {
-        Ok((written, ends_in_ms)) => Ok(answer::written(&written, ends_in_ms)),
+        Ok((written, ends_in_ms)) => {
+            let mut response = answer::written(&written, ends_in_ms);
+            if let Some(stages) = written.stages {
+                response.extensions_mut().insert(stages);
+            }
+            Ok(response)
+        }
         Err(error) => unanswered(&error, Wanted::Write, node, uri),
     }
 }

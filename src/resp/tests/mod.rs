@@ -11,7 +11,7 @@ use steadfast_raft::net::Address;
 use steadfast_raft::net::sim::Fabric;
 use steadfast_raft::node::api::InitRequest;
 use steadfast_raft::node::{Node, NodeConfig, Seams, Settings};
-use steadfast_raft::runtime::{spawn, with_seed};
+use steadfast_raft::runtime::{Threads, spawn, with_seed};
 use steadfast_raft::snapshot::plain::PlainSnapshots;
 use steadfast_raft::transport::token::Token;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -78,6 +78,7 @@ async fn node(token: Token) -> Node {
     let open = || PlainSnapshots::open(Arc::clone(&disk), Path::new("/data/snapshots"));
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let seams = Seams {
+        threads: Threads::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk: Arc::clone(&disk),
         net: Arc::new(Fabric::new(7).host("m1")),

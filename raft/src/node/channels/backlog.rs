@@ -138,8 +138,13 @@ impl Backlog {
         }
     }
 
-    /// Moves messages of about so many bytes into `taken`; those that were there have been sent.
-    pub(super) fn take(&self, taken: &mut Vec<Delivery>, bytes: usize) {
+    /// Moves messages of about so many bytes into `taken`, and drops unwanted ones. Those that were there have been sent.
+    pub(super) fn take(
+        &self,
+        taken: &mut Vec<Delivery>,
+        bytes: usize,
+        is_wanted: impl Fn(&Delivery) -> bool,
+    ) {
         let sent: usize = taken.iter().map(|it| it.message.bytes()).sum();
         taken.clear();
         let mut waiting = self.waiting();
@@ -149,8 +154,12 @@ impl Backlog {
         while moved < bytes
             && let Some(next) = waiting.deliveries.pop_front()
         {
-            moved += next.message.bytes();
-            taken.push(next);
+            if is_wanted(&next) {
+                moved += next.message.bytes();
+                taken.push(next);
+            } else {
+                waiting.bytes = waiting.bytes.saturating_sub(next.message.bytes());
+            }
         }
         // Who has caught up needs no memory for it.
         if waiting.deliveries.is_empty() {

@@ -16,8 +16,8 @@
 //! 4. What waits is bounded. A subscriber who is too far behind is given up, and hears of it; another node that takes
 //!    nothing for a while loses messages, and the log says so.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join;
 
@@ -45,6 +45,8 @@ pub(super) struct Channels {
     registry: Arc<Registry>,
     relay: Relay,
     notifications: Notifications,
+    /// Held while a message is handed out, so that all subscribers here get messages in one order.
+    order: Mutex<()>,
 }
 
 /// Relays messages and publishes keyspace notifications, until the node stops.
@@ -100,6 +102,7 @@ impl Inner {
         if !peers.is_empty() {
             relay.make_room().await;
         }
+        let _order = self.channels.order.lock().unwrap_or_else(PoisonError::into_inner);
         let hearers = registry.hearers(to, channel);
         if hearers.is_empty() && peers.is_empty() {
             return 0;
@@ -112,6 +115,7 @@ impl Inner {
     /// Hands a message from another node, or a notification, to those who listen here.
     fn deliver(&self, to: Interest, channel: &[u8], payload: &[u8]) {
         let registry = &self.channels.registry;
+        let _order = self.channels.order.lock().unwrap_or_else(PoisonError::into_inner);
         let hearers = registry.hearers(to, channel);
         if !hearers.is_empty() {
             // A copy: the frame that it came in has others, too.
@@ -169,6 +173,16 @@ mod tests {
         fn held(&self) -> usize {
             self.registry.held().load(Relaxed)
         }
+    }
+
+    #[test]
+    fn nothing_is_told_of_a_channel_that_was_left() {
+        let hub = Hub::new();
+        let mut subscriber = hub.subscriber(Interest::Channel, &["a", "b"]);
+        hub.publish(Interest::Channel, "a", b"late");
+        hub.publish(Interest::Channel, "b", b"wanted");
+        subscriber.unsubscribe(Interest::Channel, b"a");
+        assert_eq!(heard(&mut subscriber), ["wanted"]);
     }
 
     /// Returns what a subscriber is told: the payload, behind the pattern if there is one.

@@ -246,7 +246,12 @@ impl Subscriber {
 
     /// Takes messages of about so many bytes. Those that were taken before must have been sent: they count no more.
     pub fn take(&mut self, bytes: usize) -> &[Delivery] {
-        self.backlog.take(&mut self.taken, bytes);
+        // A message may have come while he was unsubscribing.
+        let is_wanted = |it: &Delivery| match &it.pattern {
+            Some(pattern) => self.names[Interest::Pattern as usize].contains(pattern),
+            None => self.names[it.message.to as usize].contains(&it.message.channel),
+        };
+        self.backlog.take(&mut self.taken, bytes, is_wanted);
         &self.taken
     }
 

@@ -272,7 +272,7 @@ pub(super) fn decode_verdict(mut input: Bytes) -> Result<Verdict, DecodeError> {
         WRITE_ANSWER => {
             let facts = get_facts(&mut input)?;
             let result = get_result(&mut input)?;
-            Verdict::Answered(Answer::Write(WriteAnswer { facts, result }))
+            Verdict::Answered(Answer::Write(WriteAnswer { facts, result, stages: None }))
         }
         SCANNED => {
             let (facts, guarantee) = (get_facts(&mut input)?, Guarantee::Linearizable);
@@ -507,7 +507,7 @@ mod tests {
         all.extend(refusals.map(|it| Verdict::Failed(RequestError::NotApplied(it))));
         all.extend(doubts.map(|it| Verdict::Failed(RequestError::Unknown(it))));
         all.extend(results.into_iter().map(|result| {
-            Verdict::Answered(Answer::Write(WriteAnswer { facts: facts(), result }))
+            Verdict::Answered(Answer::Write(WriteAnswer { facts: facts(), result, stages: None }))
         }));
         let guarantees =
             [Guarantee::Linearizable, Guarantee::Lease, Guarantee::Stale { staleness }];

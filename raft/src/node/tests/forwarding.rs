@@ -447,3 +447,20 @@ fn a_replica_that_has_halted_sends_who_would_wait_to_the_leader() {
         }
     });
 }
+
+#[test]
+fn a_write_that_times_out_in_the_queue_blames_the_load() {
+    with_cluster([LEASE; 3], |[a, b, c], _| async move {
+        for machine in [&a, &b, &c] {
+            machine.disk.set_sync_latency(Duration::from_millis(100));
+        }
+        let (first, second) = tokio::join!(a.put("first", PATIENCE), async {
+            sleep(Duration::from_millis(5)).await;
+            a.put("second", Duration::from_millis(1)).await
+        });
+        let stages = first.expect("it is stored").stages.expect("its leader was asked");
+        assert!(stages.queue < stages.commit, "{stages:?}");
+        let overloaded = RequestError::NotApplied(Refusal::Overloaded { bound: Bound::Proposals });
+        assert_eq!(second, Err(overloaded));
+    });
+}

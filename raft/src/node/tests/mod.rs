@@ -31,7 +31,7 @@ use crate::command::meta::Phase;
 use crate::disk::SimDisk;
 use crate::limits;
 use crate::net::sim::Fabric;
-use crate::runtime;
+use crate::runtime::{self, Threads};
 use crate::snapshot::{
     Manifest, PlainSnapshots, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Thread,
 };
@@ -252,6 +252,7 @@ async fn start_odd(
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let plain = plain.expect("there is room");
     let seams = Seams {
+        threads: Threads::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk,
         net: Arc::new(fabric.host(&format!("m{host}"))),

@@ -357,11 +357,13 @@ where
     }
 }
 
-/// Answers an append, if `admit` finds room for its entries. A heartbeat needs none.
+/// Answers an append, if `admit` finds room for its entries. A heartbeat needs none. `follows` is called unless the
+/// sender leads no more.
 pub async fn append<SM, R>(
     raft: &Raft<Types, SM>,
     body: Bytes,
     admit: impl FnOnce(u64) -> Result<R, Refused>,
+    follows: impl FnOnce(),
 ) -> Result<Bytes, Refused>
 where
     SM: RaftStateMachine<Types>,
@@ -369,7 +371,11 @@ where
     let bytes = body.len() as u64;
     let request: AppendEntriesRequest<Types> = read(raft, body)?;
     let _room = if request.entries.is_empty() { None } else { Some(admit(bytes)?) };
-    answered(raft.append_entries(request).await)
+    let answer = raft.append_entries(request).await;
+    if answer.as_ref().is_ok_and(|it| !matches!(it, AppendEntriesResponse::HigherVote(_))) {
+        follows();
+    }
+    answered(answer)
 }
 
 fn read<M: Message, SM>(raft: &Raft<Types, SM>, body: Bytes) -> Result<M, Refused>

@@ -77,6 +77,7 @@ pub(super) async fn open(number: u32, wal: &Wal, pacer: &Pacer, transport: Trans
     let store = Arc::new(PlainSnapshots::open(disk, Path::new("/snapshots")).unwrap());
     let time = ShardTime::new(ME, Arc::new(SimClock::new(1_000_000)), Arc::default());
     let parts = Parts {
+        long_reads: Arc::new(tokio::sync::Semaphore::new(1)),
         history_bytes_max: 1 << 20,
         group,
         me: REPLICA,
@@ -245,6 +246,23 @@ async fn a_shard_that_stops_leaves_the_pace_to_the_others() {
         }
         assert_eq!(pacer.queued_now(), 0);
         submit(&other, &quick, put(1)).reply.await.unwrap().unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_is_as_old_as_the_state_that_it_saw() {
+    simulated(async {
+        let (wal, took) = (log(Duration::from_millis(1)), Duration::from_secs(2));
+        let shard = shard(1, &wal, &Pacer::default()).await;
+        // The replica is confirmed again and again meanwhile.
+        let slow = || async {
+            sleep(took).await;
+            Ok(())
+        };
+        let read = shard.stale(slow, None, tokio::time::Instant::now() + 5 * took).await;
+        let ((), age) = read.expect("it leads");
+        assert!(took <= age, "{age:?}");
     })
     .await;
 }

@@ -201,7 +201,7 @@ impl Scripted {
             return self.add(Command::Run(Box::new(batch)), args);
         }
         let now = args.take_key("at").map_or(Ok(self.state.now().0), str::parse)?;
-        Ok(match self.state.read(&[call], LogTime(now), 0) {
+        Ok(match self.state.read(&[call], LogTime(now), data::given::Given::outside(0)) {
             Ok(Ok(outputs)) => outputs.iter().map(show_output).collect(),
             Ok(Err(due)) => format!("due at {due}"),
             Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),

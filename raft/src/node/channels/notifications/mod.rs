@@ -68,6 +68,18 @@ impl Notifications {
         self.setting.subscribe().wait_for(holds).await.expect("the sender is borrowed");
     }
 
+    /// Waits until notifications are off, and says so before they can be switched on again.
+    async fn until_off(&self) {
+        loop {
+            self.until(|setting| !setting.flags.is_on()).await;
+            let setting = self.setting.borrow();
+            if !setting.flags.is_on() {
+                self.is_watching.send_replace(false);
+                return;
+            }
+        }
+    }
+
     /// Takes a setting over unless it has a newer one, and waits until it is in effect.
     async fn adopt(&self, setting: Setting) {
         self.setting.send_modify(|current| *current = setting.max(*current));
@@ -109,7 +121,7 @@ pub(super) async fn run(inner: &Arc<Inner>) {
             notifications.until(|setting| setting.flags.is_on()).await;
             tokio::select! {
                 biased;
-                () = notifications.until(|setting| !setting.flags.is_on()) => {}
+                () = notifications.until_off() => {}
                 () = inner.notify_all_shards() => {}
             }
             notifications.is_watching.send_replace(false);

@@ -4,6 +4,7 @@
 use super::stale::stale;
 use super::*;
 use crate::node::api::{Consistency, Found, Guarantee};
+use crate::runtime::Threads;
 use crate::shard::campaign::knob::set_guards;
 
 mod at_replicas;
@@ -15,7 +16,7 @@ pub(super) const LEASE: Duration = Duration::from_secs(6);
 pub(super) struct Machine {
     number: usize,
     fabric: Fabric,
-    disk: SimDisk,
+    pub(super) disk: SimDisk,
     pub(super) clock: Arc<SimClock>,
     lease: Duration,
     running: Option<(Node, Weak<dyn Disk>)>,
@@ -34,6 +35,7 @@ impl Machine {
         let life = Arc::downgrade(&disk);
         let snapshots = PlainSnapshots::open(Arc::clone(&disk), Path::new("/data/snapshots"));
         let seams = Seams {
+            threads: Threads::default(),
             clock: Arc::<SimClock>::clone(&self.clock),
             disk,
             net: Arc::new(self.fabric.host(&format!("m{}", self.number))),
@@ -425,4 +427,33 @@ fn reads_go_on_at_once_when_the_quickest_peer_falls_silent() {
             read().await.expect_err("nobody confirms it");
         });
     }
+}
+
+#[test]
+fn long_reads_take_turns_and_short_ones_do_not_wait() {
+    use crate::command::call::Output;
+    use crate::node::api::Bound;
+
+    with_cluster([LEASE; 3], |[a, _b, _c], _| async move {
+        let run = async |name: &str, word: String| {
+            let call = a.node().parse(name.as_bytes(), vec!["set".into(), word.into()]);
+            let (mut calls, deadline) =
+                (vec![call.expect("it is right")], Instant::now() + PATIENCE);
+            let answer = a.node().run(&mut calls, Consistency::Linearizable, deadline).await?;
+            Ok(answer.outputs.expect("nothing was watched").remove(0))
+        };
+        let draw = async |count: usize| run("SRANDMEMBER", format!("-{count}")).await;
+        let drawn = |count| Ok(Output::List(vec![Output::Bytes("m".into()); count]));
+        assert_eq!(run("SADD", "m".into()).await, Ok(Output::Integer(1)));
+        let (short, long) = (limits::QUICK_LOOKS_MAX, limits::QUICK_LOOKS_MAX + 1);
+        assert_eq!(draw(long).await, drawn(long));
+        let too_long = draw(limits::LOOKS_MAX + 1).await;
+        assert!(matches!(too_long, Ok(Output::Failed(why)) if why.contains("too many items")));
+
+        let turns = &a.node().inner.long_reads;
+        let _all: Vec<_> = std::iter::from_fn(|| turns.try_acquire().ok()).collect();
+        assert_eq!(draw(short).await, drawn(short));
+        let overloaded = RequestError::NotApplied(Refusal::Overloaded { bound: Bound::Reads });
+        assert_eq!(draw(long).await, Err(overloaded));
+    });
 }
