@@ -58,8 +58,8 @@ pub const ANSWER_BYTES_MAX: usize = STRETCH_BYTES_MAX;
 /// Most items of collections that a call looks at: the shard does nothing else meanwhile. It is written into each
 /// entry, too.
 pub const LOOKS_MAX: usize = 1 << 20;
-/// Most items that the calls of a read look at where they hold others up: a millisecond or two. Reads that need more
-/// are carried out on a view of the state, by a thread of their own.
+/// Most items that the calls of a read look at where they hold others up: a millisecond or two. A call that needs more
+/// by itself is carried out on a view of the state, by a thread of its own.
 pub const QUICK_LOOKS_MAX: usize = 1 << 13;
 /// Most such long reads of a node at the same time.
 pub const LONG_READS_MAX: usize = 2;

@@ -231,7 +231,7 @@ impl Pop {
                 break event;
             }
             session.tell(wire);
-            wire.send(0).await?;
+            place.step_aside(wire.send(0)).await?;
         };
         Ok(self.client.leave_wait().map_or(event, Event::Ended))
     }

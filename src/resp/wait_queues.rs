@@ -77,6 +77,8 @@ struct All {
     lines: BTreeMap<Awaited, Line>,
     /// Who may try, and where.
     turns: BTreeMap<u64, Awaited>,
+    /// Who is being sent something, which takes as long as he likes: nobody waits for him to start.
+    busy: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -121,7 +123,7 @@ impl WaitQueues {
     /// Gives turns to those who came first: as many as there are items.
     fn give(&self, awaited: &Awaited, items: usize) {
         let mut all = self.all();
-        let All { lines, turns, turns_given, .. } = &mut *all;
+        let All { lines, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = lines.get_mut(awaited) else { return };
         for (number, told) in &line.waiting {
             if items <= line.trying {
@@ -130,7 +132,9 @@ impl WaitQueues {
             if let Entry::Vacant(turn) = turns.entry(*number) {
                 turn.insert(awaited.clone());
                 line.trying += 1;
-                line.starting.insert(*number);
+                if !busy.contains(number) {
+                    line.starting.insert(*number);
+                }
                 told.notify_one();
                 *turns_given += 1;
             }
@@ -146,7 +150,8 @@ impl All {
     /// Returns the key at which it is somebody's turn, once all before him have sent their pops.
     fn key_to_pop(&self, number: u64) -> Option<Bytes> {
         let awaited = self.turns.get(&number)?;
-        let is_next = self.lines.get(awaited)?.starting.first() == Some(&number);
+        let starting = &self.lines.get(awaited)?.starting;
+        let is_next = starting.first() == Some(&number) || !starting.contains(&number);
         is_next.then(|| awaited.key.clone())
     }
 
@@ -220,6 +225,18 @@ impl Place {
         join(pop, let_next_start).await.0
     }
 
+    /// Does something that the client can draw out. Those behind it go ahead meanwhile.
+    pub(super) async fn step_aside<T>(&self, work: impl Future<Output = T>) -> T {
+        {
+            let mut all = self.port.lines.all();
+            all.busy.insert(self.number);
+            all.let_next_start(self.number);
+        }
+        let done = work.await;
+        self.port.lines.all().busy.remove(&self.number);
+        done
+    }
+
     /// Ends a turn that brought nothing.
     pub(super) fn end_turn(&self) {
         self.port.lines.all().end_turn(self.number);
@@ -230,6 +247,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut all = self.port.lines.all();
         all.end_turn(self.number);
+        all.busy.remove(&self.number);
         all.clients -= 1;
         all.places -= self.awaited.len();
         for awaited in &self.awaited {

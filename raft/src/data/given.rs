@@ -3,6 +3,7 @@
 //! For a call in the log it is in the entry, for replicas must agree (D4): also those of the releases before and
 //! after, whose limits may differ.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use crate::command::call::{Batch, Output};
@@ -10,7 +11,7 @@ use crate::data::Failure;
 use crate::limits;
 
 /// What a call answers that would look at more items than it was given.
-pub const TOO_MANY_LOOKS: &str =
+pub(super) const TOO_MANY_LOOKS: &str =
     "ERR this command would look at too many items at once; nothing was changed";
 
 /// What a call is given.
@@ -75,7 +76,7 @@ impl Chance {
         &mut self,
         count: i64,
         len: usize,
-        mut looks: Looks,
+        mut looks: Looks<'_>,
     ) -> Result<Vec<usize>, Failure> {
         let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
         let wanted = if count < 0 && 0 < len { wanted } else { wanted.min(len) };
@@ -102,12 +103,19 @@ impl Chance {
 
 /// How many items of collections a call may still look at.
 #[derive(Clone, Copy, Debug)]
-pub struct Looks(pub(super) usize);
+pub struct Looks<'a> {
+    pub(super) left: usize,
+    /// Counts what is looked at, for a read.
+    pub(super) taken: Option<&'a Cell<usize>>,
+}
 
-impl Looks {
+impl Looks<'_> {
     /// Looks at so many.
     pub fn take(&mut self, count: usize) -> Result<(), Failure> {
-        self.0 = self.0.checked_sub(count).ok_or(TOO_MANY_LOOKS)?;
+        self.left = self.left.checked_sub(count).ok_or(TOO_MANY_LOOKS)?;
+        if let Some(taken) = self.taken {
+            taken.set(taken.get() + count);
+        }
         Ok(())
     }
 }

@@ -456,22 +456,32 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
     Ok(operation)
 }
 
-/// Carries out calls that only read, until their answers have more bytes together than one may have. The rest is to
-/// be asked again.
+/// Carries out calls that only read, until they have answered or looked at more together than one may, or one has
+/// more to look at than it is given. The first is always answered; the rest is to be asked again.
 pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut given: Given) -> Looked {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
+    let mut looked = 0;
     for call in calls {
         let view = keyspace.view(now, given);
         let output = read(call, &view);
-        bytes += output.bytes();
-        if given.answer_bytes_max < bytes && !outputs.is_empty() {
+        (bytes, looked) = (bytes + output.bytes(), looked + view.looked());
+        let ran_out = ran_out_of_looks(&output);
+        if (given.answer_bytes_max < bytes || ran_out) && !outputs.is_empty() {
             break;
         }
         outputs.push(output);
         due = due.max(view.due());
+        if given.looks_max <= looked || ran_out {
+            break;
+        }
         given = given.next(given.answer_bytes_max);
     }
     due.map_or(Ok(outputs), Err)
+}
+
+/// Whether a call answered that it has more items to look at than it was given.
+pub fn ran_out_of_looks(output: &Output) -> bool {
+    matches!(output, Output::Failed(why) if why == given::TOO_MANY_LOOKS)
 }
 
 /// What calls answered that only read; or the deadline of a key that exists in the state but has expired by the time

@@ -71,7 +71,7 @@ impl<'a> Names<'a> {
     }
 
     /// Returns those that are there, where some of those that are stored are not.
-    fn left(self, mut looks: Looks) -> Result<Option<Vec<Pair<'a>>>, Failure> {
+    fn left(self, mut looks: Looks<'_>) -> Result<Option<Vec<Pair<'a>>>, Failure> {
         let Self::Fields(fields) = self else { return Ok(None) };
         if fields.count() == fields.stored().len() {
             return Ok(None);

@@ -15,8 +15,9 @@ use super::shared_answer::Unanswered;
 use crate::command::call::{Call, Output};
 use crate::command::transaction::{Check, Test};
 use crate::command::{Command, Condition};
+use crate::data;
 use crate::data::collection::Held;
-use crate::data::given::{Given, TOO_MANY_LOOKS};
+use crate::data::given::Given;
 use crate::limits;
 use crate::mutant::Mutant;
 use crate::runtime;
@@ -113,12 +114,6 @@ pub enum Found {
 type Looked = Result<Result<Lookup, LogTime>, ReadFailure>;
 
 impl Lookup {
-    /// Whether a call needed to look at more items than it was given.
-    fn ran_out_of_looks(&self) -> bool {
-        let Found::Outputs(outputs) = &self.found else { return false };
-        outputs.iter().any(|it| matches!(it, Output::Failed(why) if why == TOO_MANY_LOOKS))
-    }
-
     /// Returns how many answers it has, and how many of them say that there is nothing.
     fn found_and_missed(&self) -> (u64, u64) {
         match &self.found {
@@ -260,21 +255,25 @@ impl Shard {
             Query::Run(calls) => calls,
         };
         let given = Given::outside(runtime::random().random());
-        let quick = Given { looks_max: limits::QUICK_LOOKS_MAX / calls.len().max(1), ..given };
         let looked = {
             let state = &self.content().state;
-            run(state, calls, stamp(state), quick)
+            run(state, calls, stamp(state), Given { looks_max: limits::QUICK_LOOKS_MAX, ..given })
         };
-        if !matches!(&looked, Ok(Ok(lookup)) if lookup.ran_out_of_looks()) {
-            return looked;
+        let Ok(Ok(Lookup { found: Found::Outputs(outputs), .. })) = &looked else { return looked };
+        if outputs.first().is_some_and(data::ran_out_of_looks) {
+            return Box::pin(self.run_long(calls[0].clone(), stamp, given, deadline)).await;
         }
-        Box::pin(self.run_long(calls.clone(), stamp, given, deadline)).await
+        if outputs.len() < calls.len() {
+            // Its client comes back at once for the rest.
+            tokio::task::yield_now().await;
+        }
+        looked
     }
 
-    /// Carries out calls that take long, on a view and off the runtime: they hold up neither writes nor other clients.
+    /// Carries out a call that takes long, on a view and off the runtime: it holds up neither writes nor other clients.
     async fn run_long(
         &self,
-        calls: Vec<Call>,
+        call: Call,
         stamp: impl Fn(&State) -> Option<LogTime>,
         given: Given,
         deadline: Instant,
@@ -288,7 +287,7 @@ impl Shard {
         let running = self.inner.replica.thread().run(move || {
             // Held here, for the work goes on when its client has gone.
             let _permit = permit;
-            Ok::<_, io::Error>(run(&view, &calls, stamp, given))
+            Ok::<_, io::Error>(run(&view, &[call], stamp, given))
         });
         running.await.expect("a panic in a read is one of its request")
     }

@@ -140,6 +140,23 @@ fn who_has_gone_takes_nothing() {
 }
 
 #[test]
+fn who_does_not_read_holds_up_nobody_behind_him() {
+    with_port(6, async |port| {
+        let mut client = Client::connect(&port);
+        let _deaf = waiting(&port, "HELLO 3\r\nSUBSCRIBE news\r\nBLPOP q 0").await;
+        let mut second = waiting(&port, "BLPOP q 0").await;
+        let publish = format!("PUBLISH news {}", "x".repeat(PIPE_BYTES / 2));
+        for _ in 0..4 {
+            assert_eq!(client.ask(&publish).await, ":1");
+        }
+        let pushed = Instant::now();
+        assert_eq!(client.ask("RPUSH q 1 2").await, ":2");
+        second.takes(&list(&["q", "1"])).await;
+        assert!(pushed.elapsed() < 500 * MS, "{:?}", pushed.elapsed());
+    });
+}
+
+#[test]
 fn what_comes_behind_a_wait_waits_and_what_was_before_does_not() {
     with_port(6, async |port| {
         let mut client = Client::connect(&port);

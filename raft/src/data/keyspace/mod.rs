@@ -246,7 +246,13 @@ impl Keyspace {
 
     /// Returns what a read sees at `now`, the leader's time, which may be ahead of the log's.
     pub fn view(&self, now: LogTime, given: Given) -> View<'_> {
-        View { keyspace: self, now: now.max(self.now), due: Cell::new(None), given }
+        View {
+            keyspace: self,
+            now: now.max(self.now),
+            due: Cell::new(None),
+            looked: Cell::new(0),
+            given,
+        }
     }
 
     /// Stores it, and returns what was stored under its key before.
@@ -447,8 +453,8 @@ impl Edit<'_> {
     }
 
     /// Returns how many items of collections it may look at.
-    pub fn looks(&self) -> Looks {
-        Looks(self.given.looks_max)
+    pub fn looks(&self) -> Looks<'static> {
+        Looks { left: self.given.looks_max, taken: None }
     }
 
     /// Returns the room that its answer has.
@@ -604,6 +610,7 @@ pub struct View<'a> {
     keyspace: &'a Keyspace,
     now: LogTime,
     due: Cell<Option<LogTime>>,
+    looked: Cell<usize>,
     given: Given,
 }
 
@@ -648,8 +655,13 @@ impl View<'_> {
     }
 
     /// Returns how many items of collections it may look at.
-    pub fn looks(&self) -> Looks {
-        Looks(self.given.looks_max)
+    pub fn looks(&self) -> Looks<'_> {
+        Looks { left: self.given.looks_max, taken: Some(&self.looked) }
+    }
+
+    /// Returns how many it has looked at.
+    pub fn looked(&self) -> usize {
+        self.looked.get()
     }
 
     /// Returns the room that its answer has.

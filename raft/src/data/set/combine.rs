@@ -96,7 +96,7 @@ pub fn keys_and_limit(args: &mut Args<'_>) -> Result<(Vec<Key>, usize), Failure>
 }
 
 /// What becomes of several sets, some of which may not be there. Each member comes once.
-type Combine = for<'a> fn(&[Option<&'a Set>], Looks) -> Result<Vec<Item<'a>>, Failure>;
+type Combine = for<'a> fn(&[Option<&'a Set>], Looks<'_>) -> Result<Vec<Item<'a>>, Failure>;
 
 fn read(args: &mut Args<'_>, combine: Combine) -> Result<Read, Failure> {
     let keys = args.keys()?;
@@ -138,7 +138,7 @@ fn names(set: &Set) -> impl Iterator<Item = Item<'_>> {
     set.iter().map(|Pair { name, .. }| name)
 }
 
-fn union<'a>(sets: &[Option<&'a Set>], mut looks: Looks) -> Result<Vec<Item<'a>>, Failure> {
+fn union<'a>(sets: &[Option<&'a Set>], mut looks: Looks<'_>) -> Result<Vec<Item<'a>>, Failure> {
     let sets = || sets.iter().copied().flatten();
     looks.take(sets().map(|set| set.len()).sum())?;
     let mut members: Vec<_> = sets().flat_map(names).collect();
@@ -147,7 +147,7 @@ fn union<'a>(sets: &[Option<&'a Set>], mut looks: Looks) -> Result<Vec<Item<'a>>
     Ok(members)
 }
 
-fn common<'a>(sets: &[Option<&'a Set>], mut looks: Looks) -> Result<Vec<Item<'a>>, Failure> {
+fn common<'a>(sets: &[Option<&'a Set>], mut looks: Looks<'_>) -> Result<Vec<Item<'a>>, Failure> {
     let all: Option<Vec<&Set>> = sets.iter().copied().collect();
     let smallest = all.iter().flatten().copied().min_by_key(|set| set.len());
     let Some(smallest) = smallest else { return Ok(Vec::new()) };
@@ -157,7 +157,10 @@ fn common<'a>(sets: &[Option<&'a Set>], mut looks: Looks) -> Result<Vec<Item<'a>
     Ok(names(smallest).filter(is_common).collect())
 }
 
-fn difference<'a>(sets: &[Option<&'a Set>], mut looks: Looks) -> Result<Vec<Item<'a>>, Failure> {
+fn difference<'a>(
+    sets: &[Option<&'a Set>],
+    mut looks: Looks<'_>,
+) -> Result<Vec<Item<'a>>, Failure> {
     let Some(first) = sets.first().copied().flatten() else { return Ok(Vec::new()) };
     looks.take(first.len().saturating_mul(sets.len()))?;
     let is_alone = |member: &Item<'_>| {

@@ -180,7 +180,7 @@ impl Stream {
         &mut self,
         group: Group,
         name: &[u8],
-        mut looks: Looks,
+        mut looks: Looks<'_>,
     ) -> Result<usize, Failure> {
         let Some(consumer) = self.consumer(group, name) else { return Ok(0) };
         let places = self.taken_by(consumer, &(Id::ZERO..=Id::MAX));

@@ -142,7 +142,7 @@ impl Asked {
     fn scores<'a>(
         &self,
         get: impl Fn(&Key) -> Option<&'a Stored>,
-        mut looks: Looks,
+        mut looks: Looks<'_>,
     ) -> Result<BTreeMap<&'a [u8], f64>, Failure> {
         let sources = self.keys.iter().map(|(key, weight)| Source::of(get(key), *weight));
         let sources = sources.collect::<Result<Vec<_>, _>>()?;
@@ -178,7 +178,7 @@ impl Asked {
     fn combined<'a>(
         &self,
         get: impl Fn(&Key) -> Option<&'a Stored>,
-        looks: Looks,
+        looks: Looks<'_>,
     ) -> Result<SortedSet, Failure> {
         let mut set = SortedSet::default();
         for (member, score) in self.scores(get, looks)? {

@@ -455,5 +455,20 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
         assert_eq!(draw(short).await, drawn(short));
         let overloaded = RequestError::NotApplied(Refusal::Overloaded { bound: Bound::Reads });
         assert_eq!(draw(long).await, Err(overloaded));
+        // Of many calls those are answered that come before a long one, or before all have looked at too much.
+        for (counts, answered) in
+            [(vec![20; 100], 100), (vec![1, long, 1], 1), (vec![short / 2; 9], 2)]
+        {
+            let call = |count| {
+                a.node().parse(b"SRANDMEMBER", vec!["set".into(), format!("-{count}").into()])
+            };
+            let mut calls =
+                counts.into_iter().map(|count| call(count).expect("it is right")).collect();
+            let answer = a
+                .node()
+                .run(&mut calls, Consistency::Linearizable, Instant::now() + PATIENCE)
+                .await;
+            assert_eq!(answer.expect("none waits").outputs.map(|it| it.len()), Some(answered));
+        }
     });
 }
