@@ -131,7 +131,7 @@ async fn serve(
     })?;
     let redis = listen_for_redis(config.redis, "--redis").await?;
     let redis_cluster = listen_for_redis(config.redis_cluster, "--redis-cluster").await?;
-    let data = config.data.clone();
+    let (data, thread_count) = (config.data.clone(), config.threads);
     let next = what_next(&config);
     let starting = async {
         let (place, tls) = (data.clone(), tls.clone());
@@ -166,7 +166,7 @@ async fn serve(
         serve_redis(listener, Some(resp::Cluster::new(http.port(), address.port())))
     });
     let mut redis: Vec<_> = plain.into_iter().chain(cluster).collect();
-    tracing::info!(%http, data = %data.display(), "serving");
+    tracing::info!(%http, data = %data.display(), threads = thread_count, "serving");
     if node.cluster().is_none() {
         tracing::info!("{next}");
     }

@@ -57,8 +57,9 @@ On a terminal single keys kill the leader (k), restart it (r), stop and continue
 network would (p), show the status (s) and quit (q). Without one it runs until SIGTERM or SIGINT.
 
 Without --data everything is in a temporary directory that goes when dev ends. The nodes are
-processes of this program, with STEADFAST_SEGMENT_BYTES=16MiB so that they start fast; every other
-variable is handed on to them, such as STEADFAST_MEMORY_MAX=64MiB or STEADFAST_LOG=debug.";
+processes of this program, with STEADFAST_SEGMENT_BYTES=16MiB so that they start fast, and with
+STEADFAST_THREADS=1, as they share the cores. Variables that you set go before these, and all are
+handed on to them, such as STEADFAST_MEMORY_MAX=64MiB or STEADFAST_LOG=debug.";
 
 /// The flags of `steadfast dev`.
 #[derive(Clone, Debug, clap::Args)]

@@ -94,7 +94,9 @@ where
             return Ok(());
         }
         if session.has_quit() {
-            return wire.send(0).await;
+            wire.send(0).await?;
+            // With TLS that says goodbye, or the client would take the end for a broken connection.
+            return timeout(SILENCE_MAX, wire.stream.shutdown()).await.or(Err(Gone))?.or(Err(Gone));
         }
         let deadline = session.login_deadline();
         if !wire.answers.is_empty() {

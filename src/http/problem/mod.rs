@@ -268,7 +268,7 @@ const FORBIDDEN: Kind = Kind {
 };
 
 /// What helps where the data has reached its bound.
-const MEMORY_FULL_HINT: &str = "delete keys, raise memory_max and restart, or have keys evicted, of which none gets more than a quarter: `steadfast cluster eviction allkeys-lfu`. Reads go on, and changes that do not grow the data";
+const MEMORY_FULL_HINT: &str = "delete keys, raise memory_max and restart, or have keys evicted: `steadfast cluster eviction s3-fifo`. Reads go on, and changes that do not grow the data";
 /// What helps where one key would have too much of it.
 const KEY_FULL_HINT: &str = "spread it over several keys, or take items away; where keys are evicted, one gets a quarter of memory_max at most. All else goes on";
 
