@@ -160,6 +160,7 @@ fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
     // Clients and balancers close what is idle after a minute; the node must not be first.
     assert!(limits["head_ms_max"].as_u64().is_some_and(|ms| 75_000 < ms), "{limits}");
     let connect = || TcpStream::connect(node.http).expect("it listens");
+    let own_files = node.files_open();
     let mut idle: Vec<_> = (0..3 * most).map(|_| connect()).collect();
     assert!(node.answers("/livez") && node.answers("/metrics"));
     assert_eq!(idle[0].read(&mut [0]).expect("it is closed in order"), 0);
@@ -170,9 +171,13 @@ fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
     assert_eq!(&said, b"HTTP/1.1 200");
 
     // Something else in the process takes files, too.
+    drop((idle, last));
+    eventually("they have gone", || (node.files_open() <= own_files).then_some(()));
+    let _idle: Vec<_> = (0..30).map(|_| connect()).collect();
+    eventually("others have come", || (own_files + 25 <= node.files_open()).then_some(()));
     let is_open =
         |file: &u64| std::fs::symlink_metadata(format!("/proc/{}/fd/{file}", node.pid())).is_ok();
-    let files = (0..300).find(|file| !is_open(file));
+    let files = (0..300).filter(is_open).nth(own_files + 20);
     let limit = Rlimit { current: files, maximum: Some(300) };
     let pid = Pid::from_raw(node.pid().try_into().expect("a number")).expect("not 0");
     prlimit(Some(pid), Resource::Nofile, limit).expect("it is a child of ours");

@@ -12,9 +12,10 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use steadfast_raft::limits::START_RESERVE_INTERVAL;
 
 use super::eventually;
-use super::harness::{Cluster, SMALL};
+use super::harness::{Cluster, SMALL, turn};
 use crate::http::Client;
 use crate::within;
 
@@ -313,6 +314,28 @@ fn a_node_outlives_what_surrounds_it() {
     cluster.put(0, "k", b"x");
     cluster.check_equal();
     cluster.nodes[0].stop();
+}
+
+#[test]
+fn a_node_outlives_a_long_lack_of_files() {
+    let _turn = turn();
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Process::new(root.path(), "n1", SMALL);
+    node.start();
+    eventually("the node lives", || node.answers("/livez").then_some(()));
+    let mut client = node.client();
+    let mut lives =
+        || assert_eq!(client.send("GET", "/livez", &[], b"").expect("an answer").status, 200);
+    lives();
+    node.limit_files(Some(3));
+    // Meanwhile it lists its snapshots, to keep room for its next start.
+    let until = Instant::now() + START_RESERVE_INTERVAL + FILES_MISSED;
+    eventually("that time is over", || {
+        lives();
+        (until < Instant::now()).then_some(())
+    });
+    node.limit_files(None);
+    node.stop();
 }
 
 /// Checks that nobody but its owner can read a directory, and what is in it.

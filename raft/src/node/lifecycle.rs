@@ -19,6 +19,7 @@ use super::leaders::Leaders;
 use super::log_owners::LogOwners;
 use super::scripts::Scripts;
 use super::{Inner, Node, NodeConfig, Seams, StartError, confirm, dispatch, notices, seeds};
+use crate::disk::is_passing;
 use crate::limits;
 use crate::runtime::{self, Task, watch};
 use crate::shard::Shard;
@@ -244,6 +245,7 @@ impl Inner {
             let reading = snapshots.thread().run(move || snapshots.reading_bytes());
             let reading_bytes = match reading.await {
                 Ok(bytes) => bytes,
+                Err(error) if is_passing(&error) => continue,
                 Err(error) => {
                     return self.fail(format!("the snapshots cannot be listed: {error}"));
                 }
