@@ -8,12 +8,8 @@ binary=$(realpath "${1:-target/release/steadfast}")
 need curl python3 "$binary"
 time_s=${TIME_S:-600}
 
-for node in 1 2 3; do
-    start_node $node 127.0.0.1:1131$node 127.0.0.1:1141$node
-    await_nodes 127.0.0.1:1131$node
-done
+start_cluster
 export STEADFAST_ENDPOINTS=http://127.0.0.1:11311,http://127.0.0.1:11312
-"$binary" -q cluster init --node={127.0.0.1:11411,127.0.0.1:11412,127.0.0.1:11413} >/dev/null
 "$binary" -q cluster wait --for healthy >/dev/null
 kill "${pids[2]}"
 wait "${pids[2]}"
@@ -51,7 +47,7 @@ PY
 }
 sleep $((time_s - 20))
 probe "while node 3 is away" 20
-start_node 3 127.0.0.1:11313 127.0.0.1:11413
+start_member 3
 probe "in the minute after its start" 60
 wait "$load" || true
 cat "$work/load"

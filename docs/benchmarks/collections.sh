@@ -8,11 +8,7 @@ binary=$(realpath "${1:-target/release/steadfast}")
 . "$(dirname "$0")/nodes.sh"
 need curl python3 "$binary"
 
-for node in 1 2 3; do
-    STEADFAST_REDIS=127.0.0.1:1151$node start_node $node 127.0.0.1:1131$node 127.0.0.1:1141$node
-    await_nodes 127.0.0.1:1131$node
-done
-"$binary" -q cluster init --endpoint 127.0.0.1:11311 --shards 1 --node={127.0.0.1:11411,127.0.0.1:11412,127.0.0.1:11413} >/dev/null
+start_cluster --shards 1
 
 python3 - <<'PY'
 import concurrent.futures, itertools, random, socket, statistics, time, urllib.request

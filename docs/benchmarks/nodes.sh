@@ -28,3 +28,17 @@ await_nodes() {
         until curl -sf -o /dev/null "http://$address/livez"; do sleep 0.1; done
     done
 }
+
+# Starts three nodes, at HTTP ports from 11311 and Redis ports from 11511, and founds their cluster with these flags.
+start_cluster() {
+    for node in 1 2 3; do
+        start_member $node
+        await_nodes 127.0.0.1:1131$node
+    done
+    "$binary" -q cluster init --endpoint 127.0.0.1:11311 --node={127.0.0.1:11411,127.0.0.1:11412,127.0.0.1:11413} "$@" >/dev/null
+}
+
+# Starts one of these three.
+start_member() {
+    STEADFAST_REDIS=127.0.0.1:1151$1 start_node "$1" "127.0.0.1:1131$1" "127.0.0.1:1141$1"
+}

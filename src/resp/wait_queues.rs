@@ -16,8 +16,8 @@
 //!    change is missed.
 //! 2. Each turn ends in another look, so no item is left while somebody waits: not where a client goes away, nor where
 //!    it takes from another key.
-//! 3. Few watches look at once, and those with news do not wait for the others: a hundred thousand awaited keys delay no
-//!    other client.
+//! 3. Few watches look at once, and those with news do not wait for the others: however many keys are awaited, they
+//!    do not crowd out the reads of other clients.
 //!
 //! [`Node::wait_for_many`]: steadfast_raft::node::Node::wait_for_many
 
