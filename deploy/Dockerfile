@@ -1,5 +1,5 @@
 # docker build -f deploy/Dockerfile -t steadfast:0.2.0 .
-# Debug data: docker build -f deploy/Dockerfile --target debug --output target/debian .
+# Debug symbols: docker build -f deploy/Dockerfile --target debug --output target/debian .
 FROM rust:1.95.0-bookworm AS build
 WORKDIR /steadfast
 COPY . .
@@ -12,7 +12,7 @@ FROM debian:bookworm-slim
 COPY --from=build /package/usr/bin/ /usr/bin/
 RUN install --directory --owner=7301 --group=7301 --mode=700 /data
 USER 7301:7301
-# Below the volume: a node makes its directory, but not the one above it.
+# A subdirectory of the volume: a node creates its data directory, but not the parent.
 ENV STEADFAST_DATA=/data/node STEADFAST_HTTP=0.0.0.0:7301 STEADFAST_PEER=0.0.0.0:7401
 VOLUME /data
 EXPOSE 7301 7401

@@ -1,7 +1,7 @@
 # Three nodes on one machine: docker compose -f deploy/compose.yaml up
 #
-# Only this machine reaches them, at ports 7301 to 7303; so they need no token. Commands that ask several
-# nodes run inside: docker compose -f deploy/compose.yaml exec n1 steadfast cluster status
+# Ports 7301 to 7303 are published only on loopback, so there is no token. Run commands that contact several
+# nodes inside a container: docker compose -f deploy/compose.yaml exec n1 steadfast cluster status
 name: steadfast
 
 x-node: &node
@@ -38,7 +38,7 @@ services:
       STEADFAST_ADVERTISE_PEER: n3:7401
     ports: ["127.0.0.1:7303:7301"]
     volumes: ["n3:/data"]
-  # Founds the cluster, and is harmless afterwards.
+  # Bootstraps the cluster. Idempotent.
   init:
     image: steadfast:0.2.0
     command: [cluster, init, --endpoint, "http://n1:7301", --node, n1:7401, --node, n2:7401, --node, n3:7401]

@@ -1,9 +1,10 @@
-# Three nodes that keep their names and their disks. First the token that nodes and clients share:
+# A three-node cluster with stable names and persistent volumes. Create the cluster token first:
 #
 #     kubectl create secret generic steadfast --from-literal=token="$(head -c 32 /dev/urandom | base64)"
 #     kubectl apply -f deploy/kubernetes.yaml
 #
-# To grow: more replicas, then `steadfast node add` for each. To shrink: `steadfast node remove` first.
+# To scale up, raise `replicas` and run `steadfast node add` for each new pod.
+# To scale down, run `steadfast node remove` first.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +15,7 @@ spec:
   ports:
     - { name: http, port: 7301 }
 ---
-# A name for each node, also before it is ready: none is until they have found each other.
+# DNS names for the pods, including unready ones: nodes must reach each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -36,7 +37,7 @@ metadata:
 spec:
   serviceName: steadfast-nodes
   replicas: 3
-  # All start at once: one alone never gets ready.
+  # Start all pods together: a node is not ready without a quorum.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: steadfast }
@@ -75,7 +76,7 @@ spec:
           ports:
             - { name: http, containerPort: 7301 }
             - { name: peer, containerPort: 7401 }
-          # A node answers once it has read its state back.
+          # A node responds only after it has loaded its data.
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 2
@@ -87,11 +88,11 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             periodSeconds: 2
-          # The service goes on sending connections here for a moment after a pod is told to end.
+          # The service keeps routing to a terminating pod for a moment.
           lifecycle:
             preStop: { exec: { command: [sleep, "3"] } }
           resources:
-            # What the data may take follows from the limit.
+            # memory_limit defaults to this limit.
             requests: { cpu: 500m, memory: 1Gi }
             limits: { memory: 1Gi }
           securityContext:
@@ -112,7 +113,7 @@ spec:
         resources:
           requests: { storage: 10Gi }
 ---
-# One node may be missing at a time.
+# Disrupt one node at a time, to keep quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -122,7 +123,7 @@ spec:
   selector:
     matchLabels: { app: steadfast }
 ---
-# Founds the cluster once all three answer, and is harmless afterwards.
+# Bootstraps the cluster once all three nodes respond. Idempotent.
 apiVersion: batch/v1
 kind: Job
 metadata:
