@@ -33,11 +33,10 @@ mod telemetry;
 mod tls;
 mod tools;
 
-/// The state of a node is millions of small allocations of which some are always replaced, beside the
-/// large and short-lived ones of its log and snapshots. glibc's allocator keeps what the latter leave
-/// behind; this one gives it back. Not with huge pages, which are seldom free as a whole.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// A node's state is millions of small allocations, beside the large, short-lived ones of its log and snapshots.
+// glibc keeps what those leave behind; mimalloc returns it. It replaces `malloc` instead of being the global
+// allocator: as that it is always asked for an alignment, and then rounds many sizes up to the next class.
+use mimalloc as _;
 
 /// What it is.
 const ABOUT: &str = "A strongly consistent, replicated cache: every acknowledged write survives, and \
