@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::access::{Denied, Permission};
 use super::args::{Args, NOT_AN_INTEGER, integer};
 use super::given::Given;
-use super::keyspace::{Changes, Keyspace, View};
+use super::keyspace::{Changes, Keyspace, Undo, View};
 use super::{Failure, Keys, Operation, Run, one, read};
 use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published};
@@ -137,6 +137,8 @@ pub struct Stage {
     /// What those are given that are not.
     aside: Option<Given>,
     written: Vec<Call>,
+    /// What undoes the innermost [`Stage::attempt`], while there is one.
+    undo: Option<Undo>,
     /// What is published once that is in the log.
     published: Vec<Published>,
     bytes: usize,
@@ -328,6 +330,9 @@ impl Stage {
                 format!("ERR a script writes {most} times at most, and {in_all} bytes in all");
             return Output::Failed(why);
         }
+        if let Some(undo) = &mut self.undo {
+            call.keys().for_each(|key| undo.save(&self.keyspace, key));
+        }
         let largest =
             |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_bytes(key)).max().unwrap_or(0);
         let (before, largest_before) = (self.keyspace.applied(), largest(&self.keyspace));
@@ -344,14 +349,25 @@ impl Stage {
 
     /// Takes steps that take effect as a whole or, if they fail, not at all.
     pub fn attempt(&mut self, steps: impl FnOnce(&mut Self) -> Result<Output, Failure>) -> Output {
-        let (keyspace, given) = (self.keyspace.clone(), self.given);
+        let (outer, given) = (self.undo.replace(self.keyspace.undo()), self.given);
         let (written, published, bytes) = (self.written.len(), self.published.len(), self.bytes);
-        steps(self).unwrap_or_else(|why| {
-            (self.keyspace, self.given, self.bytes) = (keyspace, given, bytes);
-            self.written.truncate(written);
-            self.published.truncate(published);
-            why.into()
-        })
+        let result = steps(self);
+        let undo = std::mem::replace(&mut self.undo, outer).expect("the attempt has its own");
+        match result {
+            Ok(output) => {
+                if let Some(outer) = &mut self.undo {
+                    outer.extend(undo);
+                }
+                output
+            }
+            Err(why) => {
+                self.keyspace.roll_back(undo);
+                (self.given, self.bytes) = (given, bytes);
+                self.written.truncate(written);
+                self.published.truncate(published);
+                why.into()
+            }
+        }
     }
 
     /// Runs a script whose keys must be within `reach`.

@@ -104,10 +104,7 @@ pub fn check(text: &[u8]) -> Result<(), Failure> {
 #[derive(Debug)]
 struct Running {
     stage: RefCell<Stage>,
-    /// By the processor time of the thread: a busy machine ends no script.
-    deadline: Cell<Duration>,
-    /// Before that much time has passed it need not be asked for, which takes longer.
-    look_at: Cell<Instant>,
+    budget: Cell<Budget>,
     is_over: Cell<bool>,
     /// Whether answers come in the types of the protocol's third version.
     is_resp3: Cell<bool>,
@@ -121,8 +118,7 @@ impl Running {
         self.stage.replace(stage);
         self.is_over.set(false);
         self.is_resp3.set(false);
-        self.deadline.set(processor_time() + limits::SCRIPT_TIME_MAX);
-        self.look_at.set(now() + limits::SCRIPT_TIME_MAX);
+        self.budget.set(Budget::new(limits::SCRIPT_TIME_MAX));
     }
 
     /// Ends the script if its time is up, or if it is making more than so many bytes outside of Lua's memory.
@@ -130,17 +126,47 @@ impl Running {
         if limits::SCRIPT_MEMORY_BYTES_MAX < bytes {
             return Err(Error::MemoryError(NO_MEMORY.to_owned()));
         }
-        let now = now();
-        if now < self.look_at.get() {
-            return Ok(());
-        }
-        let left = self.deadline.get().saturating_sub(processor_time());
-        if left.is_zero() {
+        let mut budget = self.budget.get();
+        if budget.is_spent() {
             self.is_over.set(true);
             return Err(Error::runtime("time is up"));
         }
-        self.look_at.set(now + left);
+        self.budget.set(budget);
         Ok(())
+    }
+}
+
+/// An allowance of this thread's processor time: a busy machine ends no script. Reading that time takes a system call, so
+/// the first millisecond is free, and it is read again only when the allowance could be spent.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget {
+    allowed: Duration,
+    /// The processor time at which it is spent, once that was read.
+    end: Option<Duration>,
+    check_at: Instant,
+}
+
+impl Budget {
+    /// Begins to count.
+    pub fn new(allowed: Duration) -> Self {
+        Self { allowed, end: None, check_at: now() + Duration::from_millis(1) }
+    }
+
+    /// Begins to count without the free millisecond, for callers that check seldom.
+    pub fn started(allowed: Duration) -> Self {
+        Self { allowed, end: Some(processor_time() + allowed), check_at: now() + allowed }
+    }
+
+    /// Whether the time is up.
+    pub fn is_spent(&mut self) -> bool {
+        let now = now();
+        if now < self.check_at {
+            return false;
+        }
+        let used = processor_time();
+        let left = self.end.get_or_insert(used + self.allowed).saturating_sub(used);
+        self.check_at = now + left;
+        left.is_zero()
     }
 }
 
@@ -172,8 +198,7 @@ impl Interpreter {
             Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::default())?;
         let running = Rc::new(Running {
             stage: RefCell::default(),
-            deadline: Cell::default(),
-            look_at: Cell::new(now()),
+            budget: Cell::new(Budget::new(Duration::ZERO)),
             is_over: Cell::new(false),
             is_resp3: Cell::new(false),
             chance: Cell::new(Chance::new(0)),
@@ -277,7 +302,7 @@ fn now() -> Instant {
 }
 
 /// Returns for how long this thread has run.
-pub fn processor_time() -> Duration {
+fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 

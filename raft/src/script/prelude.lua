@@ -187,11 +187,6 @@ local function readonly()
     base_error("Attempt to modify a readonly table", 2)
 end
 
-setmetatable(world, { __index = function(_, name)
-    base_error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-end })
-local globals = { __index = world, __newindex = readonly, __metatable = false }
-
 local libraries = {}
 for name, library in pairs({
     bit = native.bit, cjson = native.cjson, cmsgpack = native.cmsgpack, math = math, redis = redis, string = string,
@@ -204,12 +199,21 @@ for name, library in pairs({
     libraries[name] = { __index = library, __newindex = readonly, __metatable = false }
 end
 
+-- A run gets its own table in front of a library when it first names it.
+setmetatable(world, { __index = function(_, name)
+    local library = libraries[name]
+    if not library then
+        base_error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+    end
+    local own = setmetatable({}, library)
+    rawset(run_in, name, own)
+    return own
+end })
+local globals = { __index = world, __newindex = readonly, __metatable = false }
+
 -- Runs a script. Its globals are new, and so is all that it may change.
 return function(chunk, keys, args)
-    local env = { KEYS = keys, ARGV = args }
-    for name, library in base_next, libraries do
-        env[name] = setmetatable({}, library)
-    end
+    local env = { KEYS = keys, ARGV = args, _G = true, redis = setmetatable({}, libraries.redis) }
     env._G = env
     run_in = setmetatable(env, globals)
     setfenv(chunk, env)

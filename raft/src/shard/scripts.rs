@@ -44,9 +44,9 @@ impl ProposeLoop {
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
         let evictable_bytes = state.evictable_bytes(capacity.policy());
         let run = move || {
-            let end = script::processor_time() + limits::SCRIPTS_TIME_MAX;
+            let mut budget = script::Budget::started(limits::SCRIPTS_TIME_MAX);
             let mut run = |script: &Script<'_>, stage: Stage| {
-                if end <= script::processor_time() {
+                if budget.is_spent() {
                     return (Err(BUSY.into()), stage);
                 }
                 let (result, stage) = script::run(script, stage);

@@ -17,6 +17,7 @@
 //!    deletes the key ends it.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::collection::{Collection, Content};
@@ -65,6 +66,30 @@ impl Changes {
     fn free(&mut self, gone: Option<Stored>) {
         let is_large = |it: &Stored| it.collection().is_some_and(|it| LARGE < it.len());
         self.gone.extend(gone.filter(is_large));
+    }
+}
+
+/// What keys held before some writes. It costs less than a clone of the keyspace, beside which each write copies its path
+/// through the trees. It is enough because operations write only the keys that they declare.
+#[derive(Debug, Default)]
+pub struct Undo {
+    stored: BTreeMap<Box<[u8]>, Option<Stored>>,
+    applied: Revision,
+}
+
+impl Undo {
+    /// Saves what `key` holds, unless it was saved before.
+    pub fn save(&mut self, keyspace: &Keyspace, key: &[u8]) {
+        if !self.stored.contains_key(key) {
+            self.stored.insert(key.into(), keyspace.stored.get(key).cloned());
+        }
+    }
+
+    /// Also undoes what `later` does.
+    pub fn extend(&mut self, later: Self) {
+        for (key, before) in later.stored {
+            self.stored.entry(key).or_insert(before);
+        }
     }
 }
 
@@ -276,6 +301,22 @@ impl Keyspace {
             self.field_ends.insert(due);
         }
         replaced
+    }
+
+    /// Begins to record what undoes the writes that follow.
+    pub fn undo(&self) -> Undo {
+        Undo { stored: BTreeMap::new(), applied: self.applied }
+    }
+
+    /// Puts back what `undo` has saved.
+    pub fn roll_back(&mut self, undo: Undo) {
+        for (key, before) in undo.stored {
+            drop(match before {
+                Some(stored) => self.store(stored),
+                None => self.remove(&key),
+            });
+        }
+        self.applied = undo.applied;
     }
 
     /// Removes whatever is stored under `key`, and returns it.
