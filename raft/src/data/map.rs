@@ -93,6 +93,16 @@ impl Map {
         self.entries.settle(&entry, place)
     }
 
+    /// Adds a name that nothing belongs to, unless it is there. Returns whether it is new.
+    pub fn add(&mut self, name: &[u8]) -> bool {
+        let entry = place(name, 0);
+        let is_new = self.entries.find(&entry).1.is_none();
+        if is_new {
+            self.entries.add(&entry);
+        }
+        is_new
+    }
+
     /// Takes a name out. Returns whether it was there.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         let (at, entry) = self.entries.find(&place(name, 0));

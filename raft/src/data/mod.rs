@@ -18,7 +18,6 @@
 //! 3. An operation that fails has changed nothing.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -399,14 +398,21 @@ impl From<Failure> for Output {
 impl Operation {
     /// Finds an operation by its name, in whatever case, and returns it with its number.
     pub fn named(name: &[u8]) -> Option<(u16, &'static Self)> {
-        static NUMBERS: LazyLock<BTreeMap<&'static [u8], u16>> =
-            LazyLock::new(|| OPERATIONS.iter().map(|it| it.name.as_bytes()).zip(1..).collect());
-        let mut capitals = [0; NAME_BYTES_MAX];
-        let capitals = capitals.get_mut(..name.len())?;
-        capitals.copy_from_slice(name);
-        capitals.make_ascii_uppercase();
-        let number = *NUMBERS.get(&*capitals)?;
-        Some((number, OPERATIONS[usize::from(number) - 1]))
+        const BUCKETS: usize = 512;
+        fn bucket(name: &[u8]) -> usize {
+            let add = |hash: usize, byte: &u8| 31 * hash + usize::from(byte.to_ascii_uppercase());
+            name.iter().fold(0, |hash, byte| add(hash, byte) % BUCKETS)
+        }
+        static NUMBERS: LazyLock<Vec<Vec<u16>>> = LazyLock::new(|| {
+            let mut numbers = vec![Vec::new(); BUCKETS];
+            for (operation, number) in OPERATIONS.iter().zip(1..) {
+                numbers[bucket(operation.name.as_bytes())].push(number);
+            }
+            numbers
+        });
+        let numbers = &NUMBERS[bucket(&name[..name.len().min(NAME_BYTES_MAX)])];
+        let mut operations = numbers.iter().map(|it| (*it, OPERATIONS[usize::from(*it) - 1]));
+        operations.find(|(_, operation)| name.eq_ignore_ascii_case(operation.name.as_bytes()))
     }
 
     /// Finds an operation by its number.
@@ -421,7 +427,20 @@ impl Operation {
 
     /// Returns the keys among its words.
     pub fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-        let Keys { first, last, step, counted, sorts, after_streams } = self.keys;
+        self.keys.among(words)
+    }
+}
+
+impl Keys {
+    /// Returns the keys among `words`. Several steps of each request ask, so the usual case needs no iterator chain.
+    fn among(self, words: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let mut first = words.first().filter(|_| self == Self::FIRST);
+        let mut others = (self != Self::FIRST).then(|| Box::new(self.search(words)));
+        std::iter::from_fn(move || first.take().or_else(|| others.as_mut()?.next()))
+    }
+
+    fn search(self, words: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let Self { first, last, step, counted, sorts, after_streams } = self;
         let from_behind = || (words.len() + 1).saturating_sub(last.unsigned_abs().into());
         let end = usize::try_from(last).unwrap_or_else(|_| from_behind());
         let skipped = usize::from(first.saturating_sub(1));
@@ -597,8 +616,8 @@ impl Batch {
 impl Call {
     /// Returns the keys that it names.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let operation = Operation::numbered(self.operation).into_iter();
-        operation.flat_map(|it| it.keys(&self.words)).map(|key| &key[..])
+        let keys = Operation::numbered(self.operation).map_or(Keys::NONE, |it| it.keys);
+        keys.among(&self.words).map(|key| &key[..])
     }
 
     /// Whether it may change anything.

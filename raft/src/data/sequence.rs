@@ -360,7 +360,9 @@ impl Child {
 /// it begins.
 fn child_at<'a>(children: &[Child], way: Way<'a>) -> (usize, Way<'a>) {
     match way {
-        Way::Of(place) => (children[1..].partition_point(|child| *child.from <= *place), way),
+        Way::Of(place) => {
+            (children[1..].partition_point(|child| !is_below(place, &child.from)), way)
+        }
         Way::To(mut at) => {
             let last = children.len() - 1;
             for (number, child) in children[..last].iter().enumerate() {
@@ -372,6 +374,12 @@ fn child_at<'a>(children: &[Child], way: Way<'a>) -> (usize, Way<'a>) {
             (last, Way::To(at))
         }
     }
+}
+
+/// Returns `a < b`. Entries mostly begin with a hash or a score, so the first bytes decide without a call of `memcmp`.
+fn is_below(a: &[u8], b: &[u8]) -> bool {
+    let differing = a.iter().zip(b).take(8).find(|(a, b)| a != b);
+    differing.map_or_else(|| a < b, |(a, b)| a < b)
 }
 
 /// Joins a child that has become small with a neighbour.
@@ -434,7 +442,7 @@ impl Leaf {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = (low + high) / 2;
-            if self.item(middle).bytes() < place {
+            if is_below(self.item(middle).bytes(), place) {
                 low = middle + 1;
             } else {
                 high = middle;

@@ -24,6 +24,7 @@
 //! 4. A node has at most [`WIDTH`] members.
 //! 5. A node that shrinks to a quarter of that is joined with a neighbour wherever the two fit into
 //!    a half.
+//! 6. All children of a branch but the first have the same `skip`, and their `from` agree in that many bytes.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -113,7 +114,9 @@ pub(super) struct Slot {
 #[derive(Clone)]
 pub(super) struct Child {
     pub(super) from: Arc<[u8]>,
-    /// How `from` begins: that decides most comparisons, without a look at other memory.
+    /// How many bytes of `from` are left out of `head`: real keys often share a long prefix.
+    pub(super) skip: usize,
+    /// How `from` goes on from there: that decides most comparisons, without a look at other memory.
     head: Head,
     pub(super) node: Arc<Node>,
     /// The totals of what is stored below it.
@@ -361,7 +364,11 @@ impl Node {
                     child.usage + added - below.0.as_ref().map(Usage::of).unwrap_or_default();
                 let (replaced, Some(new)) = below else { return below };
                 child.usage = child.usage - new.usage;
-                let upper = insert_at(children, at + 1, new);
+                let mut upper = insert_at(children, at + 1, new);
+                update_heads(children);
+                if let Some(upper) = &mut upper {
+                    update_heads(upper);
+                }
                 let from = |upper: &Vec<Child>| Arc::clone(&upper[0].from);
                 (replaced, upper.map(|upper| Child::new(from(&upper), Self::Branch(upper))))
             }
@@ -393,8 +400,9 @@ impl Node {
             (Self::Leaf(slots), Self::Leaf(more)) => slots.extend(more),
             (Self::Branch(children), Self::Branch(mut more)) => {
                 // It is no longer the first, so it must be known from where on it takes places.
-                (more[0].head, more[0].from) = (head(&from), from);
+                (more[0].skip, more[0].head, more[0].from) = (0, head(&from), from);
                 children.extend(more);
+                update_heads(children);
             }
             (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
                 unreachable!("neighbours are equally deep")
@@ -410,7 +418,7 @@ impl Child {
 
     fn of(from: Arc<[u8]>, node: Arc<Node>) -> Self {
         let usage = node.usage();
-        Self { head: head(&from), from, node, usage }
+        Self { skip: 0, head: head(&from), from, node, usage }
     }
 }
 
@@ -422,8 +430,29 @@ fn find<O: Order>(slots: &[Slot], place: &[u8], hash: u64) -> Option<usize> {
 
 /// Returns the child that `place` belongs to. The first child is not asked: its `from` means nothing.
 fn child_at(children: &[Child], place: &[u8]) -> usize {
-    let head = head(place);
-    children[1..].partition_point(|child| (child.head, &*child.from) <= (head, place))
+    let [_, second, ..] = children else { return 0 };
+    let (prefix, rest) = place.split_at(second.skip.min(place.len()));
+    match prefix.cmp(&second.from[..second.skip]) {
+        Ordering::Less => 0,
+        Ordering::Greater => children.len() - 1,
+        Ordering::Equal => {
+            let head = head(rest);
+            children[1..].partition_point(|child| (child.head, &*child.from) <= (head, place))
+        }
+    }
+}
+
+/// Restores invariant 6 after a branch got children.
+fn update_heads(children: &mut [Child]) {
+    let Some(children) = children.get_mut(1..).filter(|it| !it.is_empty()) else { return };
+    let (low, high) = (&children[0].from, &children[children.len() - 1].from);
+    // Short keys fit into their heads whole, and a prefix costs each lookup a look at other memory.
+    let is_short = low.len().max(high.len()) <= size_of::<Head>();
+    let common = low.iter().zip(high.iter()).take_while(|(a, b)| a == b);
+    let skip = if is_short { 0 } else { common.count() };
+    for child in children.iter_mut().filter(|child| child.skip != skip) {
+        (child.skip, child.head) = (skip, head(&child.from[skip..]));
+    }
 }
 
 /// Inserts a member. A full node is split, and its upper part is returned. Where members come in

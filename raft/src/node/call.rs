@@ -65,11 +65,12 @@ impl Node {
         let Some(first) = call.slot() else {
             return Err(Failure(format!("ERR '{}' names no key", spec.name).into()));
         };
-        if !self.keeps_keys_together() {
+        let is_apart = call.keys().skip(1).any(|key| Slot::of_bytes(key) != first);
+        if (is_apart || spec.keys.sorts) && !self.keeps_keys_together() {
             if spec.keys.sorts {
                 sort::check_patterns(&call.words, first)?;
             }
-            if !call.keys().map(Slot::of_bytes).all(|slot| slot == first) {
+            if is_apart {
                 return Err(CROSSSLOT.into());
             }
         }

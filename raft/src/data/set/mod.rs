@@ -19,7 +19,7 @@ pub struct Set(Map);
 impl Set {
     /// Adds a member. Returns whether it is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
-        !self.0.contains(member) && self.0.set(member, &[])
+        self.0.add(member)
     }
 
     /// Finds the members of the set under a key.

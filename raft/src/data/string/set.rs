@@ -138,15 +138,13 @@ fn set(args: &mut Args<'_>) -> Result<Write, Failure> {
     let (key, value) = (args.key()?, args.value()?);
     let options = Options::parse(args)?;
     Ok(Box::new(move |edit| {
-        let before = edit.get(&key);
-        let exists = before.is_some();
         let implied = if options.keeps_ttl {
-            before.and_then(Stored::deadline)
+            edit.get(&key).and_then(Stored::deadline)
         } else {
             edit.default_deadline(&key)
         };
         let returned = if options.returns { value_of(edit, &key)? } else { Output::Done };
-        if options.exists.is_some_and(|wanted| wanted != exists) {
+        if options.exists.is_some_and(|wanted| wanted != edit.get(&key).is_some()) {
             return Ok(if options.returns { returned } else { Output::Nil });
         }
         let deadline = options.expires.map(|moment| moment.after(edit.now())).or(implied);

@@ -19,7 +19,7 @@ fn stored(number: u64, revision: u64) -> Stored {
     Stored::new(&key(&format!("{prefix}{number}")), &value("v"), Revision(revision), deadline)
 }
 
-/// Checks invariants 1 to 4 of a subtree, whose places lie within these bounds. Returns how many
+/// Checks invariants 1 to 4 and 6 of a subtree, whose places lie within these bounds. Returns how many
 /// it holds, and how deep it is.
 fn check<O: Order>(
     node: &Node,
@@ -43,6 +43,8 @@ fn check<O: Order>(
         }
         Node::Branch(children) => {
             assert!(!is_root || 2 <= members, "a root with one child");
+            let prefix = |child: &Child| child.from[..child.skip].to_vec();
+            assert!(children[1..].windows(2).all(|pair| prefix(&pair[0]) == prefix(&pair[1])));
             let mut depths = Vec::new();
             let mut total = 0;
             for (at, Child { from, node, usage, .. }) in children.iter().enumerate() {
