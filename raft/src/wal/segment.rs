@@ -7,7 +7,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use tokio::time::Instant;
 
@@ -187,15 +187,14 @@ impl Segments {
         };
         let Filling { file, filled, .. } = self.filling.insert(filling);
         let part = (self.segment_bytes - *filled).min(limits::SEGMENT_FILL_BYTES as u64);
-        let zeros = vec![0; usize::try_from(part).expect("a part fits in memory")];
-        file.write_at(&zeros, *filled)?;
-        // Part by part, so that no single sync takes long.
-        file.sync_data()?;
+        static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; limits::SEGMENT_FILL_BYTES]);
+        file.write_at(&ZEROS[..usize::try_from(part).expect("a part fits in memory")], *filled)?;
+        // Part by part, so that no single sync takes long, and the page cache holds one part at a time.
+        file.sync_all()?;
         *filled += part;
         if *filled < self.segment_bytes {
             return Ok(());
         }
-        file.sync_all()?;
         self.disk.sync_dir(&self.directory)?;
         let ready = self.filling.take().expect("it was being filled");
         self.free.push(SegmentFile { path: ready.path, file: ready.file, bytes: ready.filled });
