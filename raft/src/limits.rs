@@ -297,6 +297,8 @@ pub const LOG_REPLAY_BYTES_MAX: u64 = 10 * (32 << 20);
 pub const SEGMENTS_FREE_MAX: usize = 2;
 /// Of a long log more are kept, for its length comes and goes with snapshots: one for so many in use.
 pub const SEGMENTS_FREE_PART: usize = 4;
+/// Snapshots that a starting node loads at the same time. Each needs a copy on disk and sled's cache meanwhile.
+pub const SNAPSHOT_LOADS_MAX: u8 = 2;
 /// Bytes of a new segment that are filled with zeros between two batches.
 pub const SEGMENT_FILL_BYTES: usize = 1 << 20;
 /// The part of the log's memory that leaders leave to followers: one in so many.

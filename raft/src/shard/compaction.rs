@@ -38,10 +38,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::Shard;
 use super::types::position;
+use crate::limits;
 use crate::runtime::watch;
 use crate::snapshot::SnapshotError;
 use crate::types::{GroupId, LogPosition};
@@ -230,22 +231,40 @@ impl Shard {
 }
 
 /// The turns of one node. Cheap to clone; all clones are one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct SnapshotQueue {
-    queue: Arc<Mutex<()>>,
+    /// A load takes one permit, and whatever writes a snapshot all.
+    queue: Arc<Semaphore>,
     door: Arc<Mutex<()>>,
 }
 
 /// A turn. It ends when it is dropped.
 #[derive(Debug)]
 pub struct SnapshotTurn {
-    _held: OwnedMutexGuard<()>,
+    _held: OwnedSemaphorePermit,
+}
+
+impl Default for SnapshotQueue {
+    fn default() -> Self {
+        let queue = Arc::new(Semaphore::new(limits::SNAPSHOT_LOADS_MAX.into()));
+        Self { queue, door: Arc::default() }
+    }
 }
 
 impl SnapshotQueue {
+    async fn take(&self, permits: u8) -> SnapshotTurn {
+        let held = Arc::clone(&self.queue).acquire_many_owned(permits.into()).await;
+        SnapshotTurn { _held: held.expect("nobody closes it") }
+    }
+
+    /// Waits for a turn to load a snapshot at a start.
+    pub async fn loading(&self) -> SnapshotTurn {
+        self.take(1).await
+    }
+
     /// Waits for a turn that the log needs.
     pub async fn pressed(&self) -> SnapshotTurn {
-        SnapshotTurn { _held: Arc::clone(&self.queue).lock_owned().await }
+        self.take(limits::SNAPSHOT_LOADS_MAX).await
     }
 
     /// Waits for a turn that somebody asks for.

@@ -72,15 +72,15 @@ impl OpenError {
 
 impl ShardSnapshots {
     /// Chooses the newest snapshot that is whole and that the log follows, removes damaged ones,
-    /// has the log start from it, and applies what is committed. Reading one takes a turn: all of a node's at the same time would
-    /// take far more memory than what comes of it.
+    /// has the log start from it, and applies what is committed. Reading one takes a turn: all of a node's
+    /// at the same time would take far more memory than what comes of it.
     pub async fn open(&self, turns: &SnapshotQueue) -> Result<Found, OpenError> {
         let refuse = |source| OpenError::of(self.group, source);
         for position in self.list().await.map_err(refuse)? {
             if !self.log.follows(Some(position)) {
                 continue;
             }
-            let turn = turns.pressed().await;
+            let turn = turns.loading().await;
             let loaded = self.load_at(position).await;
             drop(turn);
             match loaded {
