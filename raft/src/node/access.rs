@@ -1,18 +1,12 @@
-//! Who a request is for, and where that is checked.
-//!
-//! A [`Node`] that acts for a [`Caller`] refuses what that user may not do with keys, whichever protocol asks. Each
-//! check looks the user up in this node's copy of the map: that needs no majority, and a change of rights holds for
-//! open connections as soon as the map has it.
+//! Authorization. A [`Node`] that acts for a [`Caller`] refuses what that user may not do, in any
+//! protocol. Checks use the local map, so they need no quorum and apply to open connections too.
 
 use std::fmt;
 use std::sync::Arc;
 
-use tokio::time::Instant;
-
 use super::Node;
 use super::api::{Refusal, RequestError};
-use crate::command::access::{Rights, SecretHash, Users};
-use crate::command::meta::MetaCommand;
+use crate::command::access::{Rights, SecretHash};
 use crate::data::access::Denied;
 
 /// A user that has logged in.
@@ -21,7 +15,7 @@ pub struct Caller {
     pub user: String,
     /// The password or token that it showed. The login ends when the user no longer has it.
     pub secret: SecretHash,
-    /// Hears of each refusal.
+    /// Called for each refusal.
     pub on_denied: Box<dyn Fn(&Denied) + Send + Sync>,
 }
 
@@ -44,7 +38,7 @@ impl From<Denied> for RequestError {
 }
 
 impl Node {
-    /// Returns the same node, which does only what this user may.
+    /// Returns a handle limited to this user's rights.
     pub fn acting_for(&self, caller: Caller) -> Self {
         Self { caller: Some(Arc::new(caller)), ..self.clone() }
     }
@@ -52,7 +46,7 @@ impl Node {
     /// Returns what its caller may do now. `None`: everything.
     pub fn rights(&self) -> Result<Option<Rights>, Denied> {
         let Some(caller) = &self.caller else { return Ok(None) };
-        let table = self.inner.table();
+        let table = self.inner.ctx.table();
         let users = table.meta().users();
         let user = users.users.get(&caller.user);
         let user = user.filter(|it| it.accepts(&caller.secret, self.wall_ms()));
@@ -72,30 +66,5 @@ impl Node {
         if let Some(caller) = &self.caller {
             (caller.on_denied)(denied);
         }
-    }
-
-    /// Returns users and roles as this node knows them, or why it knows none yet.
-    pub fn users(&self) -> Result<Arc<Users>, Refusal> {
-        let table = self.inner.table();
-        if table.is_known() {
-            Ok(Arc::clone(table.meta().users()))
-        } else {
-            Err(self.inner.no_replica())
-        }
-    }
-
-    /// Returns them with every change that was acknowledged before.
-    pub async fn newest_users(&self, deadline: Instant) -> Result<Arc<Users>, RequestError> {
-        Ok(Arc::clone(self.inner.newest_settings(deadline).await?.meta().users()))
-    }
-
-    /// Replaces users and roles by an edited copy. Returns `false` if they have changed since the copy was made.
-    pub async fn replace_users(
-        &self,
-        edited: Users,
-        deadline: Instant,
-    ) -> Result<bool, RequestError> {
-        let next = Users { version: edited.version + 1, ..edited };
-        self.inner.change_settings(MetaCommand::Users(Arc::new(next)), deadline).await
     }
 }

@@ -1,6 +1,6 @@
-//! What a node is asked and what it answers, in the words of the domain. `src/` turns HTTP into
-//! these and back.
+//! The requests and answers of a node. `src/` converts HTTP and RESP to and from these.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,12 +15,11 @@ use crate::net::Address;
 use crate::state::meta::NodePhase;
 use crate::transport::exchange::ReplicaFacts;
 use crate::types::{
-    ClusterId, Epoch, LogPosition, LogTime, NodeId, Release, Revision, Role, ShardId, Term, TtlMs,
-    Value,
+    ClusterId, Epoch, LogPosition, LogTime, NodeId, Release, Revision, Role, ShardId, Slot, Term,
+    TtlMs, Value,
 };
 
 pub use crate::data::collection::{Collection, Content, Held, Kind};
-pub use crate::node::routing::{Routing, ShardRoute};
 pub use crate::shard::lookup::Query;
 pub use crate::shard::scan::{Listed, Scan, Stretch};
 pub use crate::transport::peer::Unreachable;
@@ -132,8 +131,8 @@ pub enum Answer {
     },
 }
 
-/// Where an answer comes from. The counts, the time and the epoch are of the very answer, read
-/// under one lock with it; leader and term are what the node knew just after.
+/// Where an answer comes from. Counts, time and epoch are read under one lock with the answer;
+/// leader and term just after.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     /// The shard of the key.
@@ -260,14 +259,13 @@ pub enum WriteResult {
 /// Why a request has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The request did certainly not take effect, and never will. Retrying is safe.
+    /// Not applied, and never will be. Retrying is safe.
     #[error("{0}")]
     NotApplied(Refusal),
     /// The write may have taken effect, or may yet. Never said of a read.
     #[error("{0}")]
     Unknown(UnknownOutcome),
-    /// The request did certainly not take effect: another node leads the shard, and the request was
-    /// not to be forwarded. Never said of [`Route::Proxy`].
+    /// Not applied: another node leads the shard, and the [`Route`] forbids forwarding.
     #[error("{0}")]
     Elsewhere(Elsewhere),
 }
@@ -418,7 +416,7 @@ pub enum UnknownOutcome {
         /// How long the request waited.
         waited_ms: u64,
     },
-    /// It was proposed, and its leader lost its office before its fate was known.
+    /// It was proposed, and leadership changed before its outcome was known.
     #[error("the leader of shard {shard} changed before the write was confirmed")]
     LeaderChanged {
         /// Which shard.
@@ -430,7 +428,7 @@ pub enum UnknownOutcome {
         /// The leader.
         node: NodeId,
     },
-    /// The leader's replica stopped with the write in its hands.
+    /// The leader's replica halted while the write was in flight.
     #[error("shard {shard} halted before the write was confirmed: {why}")]
     Halted {
         /// Which shard.
@@ -445,7 +443,7 @@ pub enum UnknownOutcome {
 pub struct Status {
     /// The cluster and this node's id in it, if it belongs to one.
     pub member: Option<(ClusterId, NodeId)>,
-    /// Whether it is on its way out.
+    /// Whether it is stopping.
     pub stopping: bool,
     /// The version of the cluster's map that it goes by. 0: it has none yet.
     pub map: Epoch,
@@ -474,12 +472,12 @@ pub struct NodeStatus {
     pub unreachable: Option<Unreachable>,
 }
 
-/// What a node tells of itself, as this node last heard it.
+/// The latest report of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeFacts {
     /// Which one.
     pub node: NodeId,
-    /// What fails together with it. Empty: it does not say, or never could.
+    /// Its failure domain. Empty: unknown.
     pub zone: String,
     /// The version of its program. Empty: it never said.
     pub build: String,
@@ -493,8 +491,7 @@ pub struct NodeFacts {
     pub disk_total_bytes: u64,
     /// The replicas that it keeps, or should.
     pub replicas: Vec<ReplicaFacts>,
-    /// Most entries that one of them lacks, by the word of its leader. `None`: none of their
-    /// leaders is known.
+    /// The largest lag of these, as their leaders report it. `None`: no leader is known.
     pub lag_entries: Option<u64>,
 }
 
@@ -505,15 +502,14 @@ impl NodeFacts {
     }
 }
 
-/// What the nodes of a shard tell of it, as this node last heard them.
+/// The latest reports on a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardFacts {
     /// Which one.
     pub shard: ShardId,
-    /// The node that leads it by its own word, confirmed by a majority lately, and in touch with this one.
+    /// The reachable node that reports leading it with a recent quorum.
     pub leader: Option<NodeId>,
-    /// Who keeps it, in the order of the map: the milliseconds since that node told anything, and what it
-    /// told of its replica.
+    /// Its nodes in map order, each with the age of its report in ms and the reported replica.
     pub replicas: Vec<(NodeId, Option<u64>, Option<ReplicaFacts>)>,
 }
 
@@ -561,8 +557,7 @@ pub enum Route {
     Proxy,
     /// It says where the leader is, to a client that goes there at once.
     Redirect,
-    /// It looks a key up in its own replica, linearizably. For all else, and without a replica, it
-    /// says that the leader is elsewhere, and where.
+    /// It reads from a local replica, linearizably, and otherwise says where the leader is.
     Local,
 }
 
@@ -604,28 +599,27 @@ pub struct Scanned {
     pub stretch: Stretch,
 }
 
-/// What to found a cluster with.
+/// The parameters of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitRequest {
     /// The nodes' peer addresses. The first becomes node 1, and so on.
     pub nodes: Vec<Address>,
     /// How many shards hold the keys, from 1 to [`limits::SHARDS_MAX`].
     pub shards: u32,
-    /// How many replicas each of them has: odd, at least [`limits::REPLICAS_MIN`]. One node has one of
-    /// each, until others are added.
+    /// Replicas per shard: odd, at least [`limits::REPLICAS_MIN`]. A single node starts with one.
     pub replicas: u32,
 }
 
-/// A cluster that was founded, now or by an earlier call with the same nodes.
+/// A cluster that was created, now or by an earlier call with the same nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitAnswer {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Whether this call founded it.
+    /// Whether this call created it.
     pub founded: bool,
 }
 
-/// Why a cluster was not founded.
+/// Why a cluster was not created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InitError {
     /// The list of nodes cannot be a cluster, or does not contain this node.
@@ -640,4 +634,34 @@ pub enum InitError {
     /// A node did not answer, and some may be claimed. The same call goes on where this one stopped.
     #[error("{0}")]
     Unavailable(String),
+}
+
+/// Where keys are, for clients that route themselves. It may be stale: shards refuse foreign keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Routing {
+    /// The cluster. `None`: the node belongs to none yet.
+    pub cluster: Option<ClusterId>,
+    /// The version of the slot map: the highest that an answer carries by it.
+    pub epoch: Epoch,
+    /// Milliseconds since the meta leader was last heard of; `None` without a known leader.
+    pub age_ms: Option<u64>,
+    /// Where clients reach the nodes that have said so, by id.
+    pub nodes: Vec<(NodeId, String)>,
+    /// The shards that own slots, by id.
+    pub shards: Vec<ShardRoute>,
+}
+
+/// Where a shard is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardRoute {
+    /// Which one.
+    pub shard: ShardId,
+    /// The slots that it owns.
+    pub slots: Vec<RangeInclusive<Slot>>,
+    /// The nodes that keep its replicas. The first should lead.
+    pub replicas: Vec<NodeId>,
+    /// The leader, as the replica here knows it. `None` without one here, too.
+    pub leader: Option<NodeId>,
+    /// Milliseconds since that leader was heard of, or if it is local since a quorum confirmed it.
+    pub age_ms: Option<u64>,
 }

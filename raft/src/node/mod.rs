@@ -1,93 +1,77 @@
-//! All that a node does: it owns the directory, the log, the shards and the connections to its
-//! peers, and finds the way of each request: key to slot to shard to here or elsewhere.
+//! A node: one process of a cluster, with its data directory, its replicas and its connections.
+//!
+//! [`Node`] is the public handle. Behind it are these parts; each uses only those listed before it:
+//!
+//! | Part | Owns |
+//! |---|---|
+//! | [`directory`] | the data directory: identity, memory of peers, log |
+//! | [`context`] | configuration, transport, routing table, background tasks |
+//! | [`replicas`] | the open replicas and what they share |
+//! | [`leaders`] | leader balancing and transfers |
+//! | [`routing`] | the path of a request to its shard |
+//! | [`status`] | peers' reports, readiness, metrics |
+//! | [`membership`] | following the cluster map, and changing it |
+//! | [`bootstrap`] | creating a cluster |
+//! | [`feed`], [`channels`] | watches; publish and subscribe |
+//! | [`commands`] | what clients can ask |
+//!
+//! [`lifecycle`] builds, starts and stops the parts. [`dispatch`] hands them frames from peers.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::shard::compaction::SnapshotQueue;
+use self::api::Route;
+use self::bootstrap::Bootstrap;
+use self::channels::Channels;
+use self::commands::scripts::Scripts;
+use self::context::Context;
+use self::feed::Feed;
+use self::leaders::Leaders;
+use self::lifecycle::WriterTask;
+use self::membership::Membership;
+use self::replicas::Replicas;
+use self::routing::Router;
+use self::status::Monitor;
 use crate::clock::Clock;
-use crate::command::Command;
-use crate::data::access::Permission;
 use crate::disk::Disk;
 use crate::net::{Address, Net};
-use crate::runtime::{self, Task, Threads, watch};
-use crate::shard::capacity::Capacity;
-use crate::shard::log_time::Samples;
-use crate::shard::pacer::Pacer;
-use crate::shard::{Shard, Timers};
+use crate::runtime::Threads;
+use crate::shard::Timers;
 use crate::snapshot::Snapshots;
-use crate::transport::Transport;
 use crate::transport::token::Token;
-use crate::types::{GroupId, Key, NodeId, ShardId};
+use crate::types::{ClusterId, NodeId, Release};
 
 pub mod access;
 pub mod api;
 mod bootstrap;
-pub mod cache;
-pub mod call;
-pub mod changes;
 pub mod channels;
-mod confirm;
-mod controller;
+mod commands;
+mod context;
 mod directory;
 mod dispatch;
-mod eviction;
-mod facts;
 pub mod feed;
-mod follow;
-mod forward;
-mod founding;
-mod functions;
-pub mod identity;
 pub mod leaders;
 mod lifecycle;
-mod log_owners;
-mod map;
-mod members;
-mod metrics;
-mod namespaces;
-mod notices;
-pub mod peer_memory;
+mod membership;
 pub mod placement;
-pub mod progress;
-mod record;
 mod replicas;
-mod router;
 mod routing;
-mod scan;
-mod scripts;
-mod seeds;
-mod serve_local;
-pub mod snapshot;
 mod status;
-pub mod stopped;
-mod upgrade;
 
-use self::api::{
-    Answer, Consistency, InitAnswer, InitError, InitRequest, Operation, Query, ReadAnswer,
-    RequestError, Route, ShardHash, WriteAnswer,
-};
-use self::channels::Channels;
-use self::directory::Directory;
-use self::facts::PeerReports;
-use self::feed::Mirrors;
-use self::leaders::Leaders;
-use self::lifecycle::WriterTask;
-use self::log_owners::LogOwners;
-use self::routing::RoutingTable;
-use self::scripts::Scripts;
+pub use commands::call;
+pub use directory::{identity, peer_memory, stopped};
+pub use membership::{changes, progress};
+pub use replicas::snapshot;
+pub use status::cache;
 
-/// How often a node looks whether its tasks are still there.
-const TASKS_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The version of this program.
+const BUILD: &str = env!("CARGO_PKG_VERSION");
 
-/// What a node is told at its start. Membership is not among it: that lives in replicated state.
+/// A node's configuration. Membership is not part of it: that is replicated state.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The data directory.
@@ -98,10 +82,9 @@ pub struct NodeConfig {
     pub peer_advertise: Address,
     /// Where clients reach this node: a URL, told to the peers.
     pub http_advertise: String,
-    /// Where to ask for the other nodes when they are not where they were: any of them, or names that lead to
-    /// several.
+    /// Where to look for peers that have moved: any nodes, or names that resolve to several.
     pub seeds: Vec<Address>,
-    /// What fails together with this node, told to the peers; empty for nothing. `None`: as before.
+    /// The failure domain of this node; empty for none. `None`: keep the last one.
     pub zone: Option<String>,
     /// The secret that the nodes of the cluster share.
     pub token: Token,
@@ -129,14 +112,13 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns Raft's timers.
     fn timers(&self) -> Timers {
         let Self { heartbeat, election_min, election_max, .. } = *self;
         Timers { heartbeat, election_min, election_max }
     }
 }
 
-/// The four doors to the outside, and the threads to run on.
+/// The I/O that simulations replace, and the threads to run on.
 #[derive(Clone, Debug)]
 pub struct Seams {
     /// Time.
@@ -160,40 +142,18 @@ pub struct Node {
     caller: Option<Arc<access::Caller>>,
 }
 
+/// The parts of a node. Each holds those below it that it needs.
 struct Inner {
-    config: NodeConfig,
-    seams: Seams,
-    directory: Arc<Directory>,
-    transport: OnceLock<Transport>,
-    shards: RwLock<BTreeMap<ShardId, Shard>>,
-    /// Why replicas that should be here are not open.
-    absent: Mutex<BTreeMap<ShardId, String>>,
-    /// The newest routing table. Empty until the map is known.
-    table: watch::Sender<Arc<RoutingTable>>,
-    /// Whether the replica of the meta shard is open, or being repaired. Held by whoever opens or
-    /// closes it: two replicas on one log would vote twice.
-    joined: tokio::sync::Mutex<bool>,
-    /// Whose logs the directory holds. Locked while any of them is erased.
-    log_owners: tokio::sync::Mutex<LogOwners>,
-    /// Held by whoever founds a cluster through this node, or releases the node.
-    founding: Arc<tokio::sync::Mutex<()>>,
-    samples: Arc<Mutex<Samples>>,
-    peer_reports: PeerReports,
+    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
+    leaders: Arc<Leaders>,
+    router: Arc<Router>,
+    monitor: Arc<Monitor>,
+    membership: Arc<Membership>,
+    bootstrap: Bootstrap,
+    feed: Arc<Feed>,
     channels: Channels,
-    mirrors: Mirrors,
     scripts: Scripts,
-    /// Told by the shards when reads wait for their confirmation.
-    reads_wait: Arc<Notify>,
-    leaders: Leaders,
-    pacer: Pacer,
-    /// A permit for each read that may be carried out beside the runtimes.
-    long_reads: Arc<Semaphore>,
-    /// What the replicas here hold, and may.
-    capacity: Capacity,
-    snapshot_queue: SnapshotQueue,
-    stopping: AtomicBool,
-    failed: watch::Sender<Option<String>>,
-    tasks: Mutex<Vec<Task<()>>>,
     writer: Mutex<Option<WriterTask>>,
 }
 
@@ -209,177 +169,50 @@ impl From<std::io::Error> for StartError {
 }
 
 impl Node {
-    /// Returns the same node, which takes this route with requests for shards that others lead.
+    /// Returns a handle that uses `route` for shards led by other nodes.
     pub fn via(&self, route: Route) -> Self {
         Self { route, ..self.clone() }
     }
 
-    /// Returns the route that this one takes.
+    /// Returns the route of this handle.
     pub fn route(&self) -> Route {
         self.route
     }
 
     /// Returns how many bytes of keys and values it may hold, if that is bounded.
     pub fn memory_bytes_max(&self) -> Option<u64> {
-        self.inner.config.settings.memory_bytes_max
+        self.inner.ctx.config.settings.memory_bytes_max
     }
 
     /// Returns the secret that clients and peers must know.
     pub fn token(&self) -> &Token {
-        &self.inner.config.token
+        &self.inner.ctx.config.token
     }
 
     /// Returns its timers, sizes and bounds.
     pub fn settings(&self) -> &Settings {
-        &self.inner.config.settings
+        &self.inner.ctx.config.settings
     }
 
     /// Returns its threads, which connections of clients share.
     pub fn threads(&self) -> &Threads {
-        &self.inner.seams.threads
+        &self.inner.ctx.seams.threads
     }
 
-    /// Changes a key.
-    ///
-    /// # Panics
-    ///
-    /// If the command is of another kind: clients do not move slots.
-    pub async fn write(
-        &self,
-        command: Command,
-        deadline: Instant,
-    ) -> Result<WriteAnswer, RequestError> {
-        assert!(command.slot().is_some(), "a client's command concerns a key");
-        self.permit(|rights| rights.check_command(&command))?;
-        let answer = self.inner.serve(&Operation::Write(command), self.route, deadline).await?;
-        let Answer::Write(answer) = answer else { unreachable!("it was a write") };
-        Ok(answer)
+    /// Returns the cluster that the node belongs to, if it does.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.inner.ctx.directory.member().map(|member| member.cluster)
     }
 
-    /// Reads `key`.
-    pub async fn get(
-        &self,
-        key: Key,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<ReadAnswer, RequestError> {
-        self.permit(|rights| rights.check(&Permission::GET, [key.as_bytes()]))?;
-        let operation = Operation::Read { query: Query::Get(key), consistency };
-        let answer = self.inner.serve(&operation, self.route, deadline).await?;
-        let Answer::Read(answer) = answer else { unreachable!("it was a read") };
-        Ok(answer)
-    }
-
-    /// Founds a cluster of the listed nodes, of which this is one, or goes on with an earlier call.
-    pub async fn init(
-        &self,
-        request: InitRequest,
-        deadline: Instant,
-    ) -> Result<InitAnswer, InitError> {
-        self.inner.init(request, deadline).await
-    }
-
-    /// Returns the hash of the state of the replica here, if there is one.
-    pub async fn hash(&self, shard: ShardId) -> Option<ShardHash> {
-        let content = self.inner.shard(shard)?.content().clone();
-        let thread = self.inner.seams.snapshots.thread();
-        let hashed = thread.run(move || {
-            let applied = content.position;
-            Ok::<_, std::io::Error>(ShardHash { shard, applied, hash: content.state.hash() })
-        });
-        hashed.await.ok()
-    }
-
-    /// Resolves, with the reason, when the node found that it must not go on: its disk failed, its peers
-    /// know that its directory is not what it was, or a task that it needs has panicked.
-    pub async fn failed(&self) -> String {
-        let mut failed = self.inner.failed.subscribe();
-        loop {
-            self.inner.look_after_tasks();
-            match timeout(TASKS_LOOK_INTERVAL, failed.wait_for(Option::is_some)).await {
-                Ok(Ok(reason)) => return reason.unwrap_or_default(),
-                Ok(Err(_closed)) => std::future::pending().await,
-                Err(_elapsed) => {}
-            }
-        }
-    }
-}
-
-impl Inner {
-    fn me(&self) -> NodeId {
-        self.directory.member().map(|member| member.node).unwrap_or_default()
-    }
-
-    fn transport(&self) -> &Transport {
-        self.transport.get().expect("the transport starts with the node")
-    }
-
-    /// Returns the newest routing table.
-    fn table(&self) -> Arc<RoutingTable> {
-        Arc::clone(&self.table.borrow())
-    }
-
-    fn shard(&self, shard: ShardId) -> Option<Shard> {
-        self.shards.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
-    }
-
-    fn shard_of(&self, group: GroupId) -> Option<Shard> {
-        self.shard(group.shard).filter(|shard| shard.group() == group)
-    }
-
-    fn shards(&self) -> Vec<Shard> {
-        self.shards.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
-    }
-
-    fn samples(&self) -> MutexGuard<'_, Samples> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Relaxed)
-    }
-
-    /// Notes that the node must not go on. The first reason stays.
-    fn fail(&self, why: String) {
-        tracing::error!(why, "this node must stop");
-        self.failed.send_if_modified(|failed| {
-            let first = failed.is_none();
-            failed.get_or_insert(why);
-            first
-        });
-    }
-
-    /// Ends `task` when the node stops.
-    fn own(&self, task: Task<()>) {
-        self.look_after_own();
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task);
-    }
-
-    fn look_after_own(&self) {
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(why) = runtime::reap(&mut tasks) {
-            self.fail(format!("a task of this node has ended: {why}"));
-        }
-    }
-
-    /// Notes that the node must not go on if a task has panicked that it needs: it would look well, and
-    /// never connect to a peer again, or never save a snapshot.
-    fn look_after_tasks(&self) {
-        self.look_after_own();
-        if let Some(why) = self.transport().panicked() {
-            self.fail(format!("a task of the transport has ended: {why}"));
-        }
-        for shard in self.shards() {
-            if let Some(why) = shard.panicked() {
-                self.fail(format!("a task of {} has ended: {why}", shard.group()));
-            }
-        }
+    /// Returns the wall clock in Unix milliseconds, for deadlines exchanged with clients.
+    pub fn wall_ms(&self) -> u64 {
+        self.inner.ctx.seams.clock.wall_ms()
     }
 }
 
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Node({})", self.me())
+        write!(f, "Node({})", self.ctx.me())
     }
 }
 
@@ -395,6 +228,24 @@ impl Default for Settings {
             memory_bytes_max: None,
         }
     }
+}
+
+/// Returns the release of this build.
+fn own_release() -> Release {
+    Release::of(BUILD).expect("a version has numbers")
+}
+
+/// Whether an age is known and below `max`.
+fn within(ms_ago: Option<u64>, max: Duration) -> bool {
+    ms_ago.is_some_and(|ms| Duration::from_millis(ms) < max)
+}
+
+fn join_ids(nodes: &[NodeId]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn elapsed_ms(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

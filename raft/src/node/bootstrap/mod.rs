@@ -1,4 +1,6 @@
-//! Founding a cluster (D8), so that it can be taken up again wherever it stopped.
+//! Bootstrap (D8): creates a cluster, and can resume wherever it was interrupted. It owns the lock
+//! that lets one call at a time do so. [`Node::init`] coordinates; [`claims`] answers a
+//! coordinator.
 //!
 //! ```text
 //!   init at any listed node                     each listed node
@@ -6,84 +8,93 @@
 //!     | Claim{cluster, id, nodes,
 //!     |       shards, replicas}  -------------->  takes exactly one claim, durably,
 //!     |                                           opens its replica of shard 0, which waits
-//!     | Found  -------------------> node 1:       initialize shard 0, unless it was
-//!     | Bootstrap{map} -----------> its leader:   applied once, void afterwards
-//!     | waits until its map has    follow it:     the other shards, see `founding`
-//!     | every shard active
+//!     | Found  -------------------> node 1:       initializes shard 0, once
+//!     | Bootstrap{map} -----------> its leader:   applied once, ignored afterwards
+//!     | waits until every shard is active         follows the map, and activates the other shards
 //! ```
 //!
-//! Every step may be repeated: the same call goes on where an earlier one stopped, and a claim is
-//! answered alike however often it comes. If a node refuses, every other listed node is asked to
-//! release its claim, which works only while no Raft state exists. How nodes answer is below.
-//!
-//! # Claims
-//!
-//! A node is claimed for a cluster, and released again (D8): the answers to whoever founds it.
-//!
-//! ```text
-//!   free -- Claim, durable --> claimed -- join --> has a replica of shard 0, which waits -- Found -->
-//!     ^                           |                       |
-//!     +---- Release, durable -----+------ leave ----------+      no more once Raft has any state
-//! ```
-//!
-//! # Invariants
-//!
-//! 1. "Done" to a claim: it is durable, and the replica of shard 0 is open.
-//! 2. "Done" or "taken" to a release: nothing of that cluster is held here, also not on disk. The
-//!    founder forgets its own claim on the strength of that, so a node that may hold one, because
-//!    its disk failed or its replica could not be opened, answers neither: it says "not now".
-//! 3. One call at a time founds through a node, or releases it. A release runs to its end.
+//! Every step is idempotent. If a node refuses, all others are asked to release their claims.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rand::RngExt;
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use super::Inner;
 use super::api::{InitAnswer, InitError, InitRequest};
-use super::follow::Place;
-use super::identity::ClaimError;
+use super::context::{Context, RoutingTable};
+use super::directory::identity::ClaimError;
+use super::membership::Membership;
+use super::replicas::Replicas;
+use super::routing::Router;
+use super::{Node, placement};
+use crate::command::meta::{self, Addresses, MetaCommand, Phase};
 use crate::limits;
 use crate::net::Address;
 use crate::runtime;
-use crate::transport::AskError;
 use crate::transport::bootstrap::{Claim, Release, Verdict};
-use crate::transport::frame::{Kind, Reason, Refused};
-use crate::types::{ClusterId, NodeId, ShardId};
+use crate::transport::frame::Kind;
+use crate::types::{ClusterId, Epoch, NodeId};
 
-impl Inner {
-    /// Founds a cluster, or goes on with founding it.
-    pub(super) async fn init(
-        self: &Arc<Self>,
+mod claims;
+
+/// Creates a cluster, and answers other nodes that do.
+pub(super) struct Bootstrap {
+    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
+    router: Arc<Router>,
+    membership: Arc<Membership>,
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Held while bootstrapping through this node or releasing it.
+type Turn = OwnedMutexGuard<()>;
+
+impl Node {
+    /// Creates a cluster of the listed nodes, which include this one, or resumes an earlier call.
+    pub async fn init(
+        &self,
         request: InitRequest,
         deadline: Instant,
     ) -> Result<InitAnswer, InitError> {
+        self.inner.bootstrap.init(request, deadline).await
+    }
+}
+
+impl Bootstrap {
+    pub(super) fn new(
+        ctx: Arc<Context>,
+        replicas: Arc<Replicas>,
+        router: Arc<Router>,
+        membership: Arc<Membership>,
+    ) -> Self {
+        Self { ctx, replicas, router, membership, turn: Arc::default() }
+    }
+
+    async fn init(&self, request: InitRequest, deadline: Instant) -> Result<InitAnswer, InitError> {
         let nodes = listed(&request.nodes)?;
         let replicas = replicas(&request)?;
-        let node = self.own_place(&nodes)?;
-        let turn = self.own_turn(deadline).await?;
-        self.check_sound().map_err(|refused| InitError::Unavailable(refused.text))?;
+        let node = self.own_id(&nodes)?;
+        let turn = self.wait_for_turn(deadline).await?;
+        self.check_not_failed().map_err(|refused| InitError::Unavailable(refused.text))?;
         let shards = request.shards;
         let cluster = ClusterId(runtime::random().random());
         let asked = Claim { cluster, node, nodes, shards, replicas };
-        let claim = match self.directory.claimed() {
+        let claim = match self.ctx.directory.claimed() {
             Some(held) => same_claim(held, asked)?,
             None => self.first_claim(asked, deadline).await?,
         };
-        // Once there is a map all nodes are claimed and the meta shard leads the way. Nobody needs
-        // to be asked again, and one that is down or was replaced is no obstacle.
+        // Once there is a map all nodes are claimed, so one that is down or replaced is no
+        // obstacle.
         let founded =
-            !self.table().is_known() && self.found_cluster(&claim, turn, deadline).await?;
-        self.all_active(deadline).await.map_err(|why| unfinished(&claim, &why))?;
+            !self.ctx.table().is_known() && self.create_cluster(&claim, turn, deadline).await?;
+        self.wait_until_active(deadline).await.map_err(|why| unfinished(&claim, &why))?;
         Ok(InitAnswer { cluster: claim.cluster, founded })
     }
 
-    /// Waits until no other call founds, and nothing is released, through this node. Two at once
-    /// would claim and release the same nodes by turns.
-    async fn own_turn(&self, deadline: Instant) -> Result<Turn, InitError> {
-        let turn = Arc::clone(&self.founding).lock_owned();
+    /// Takes the bootstrap lock: concurrent calls would claim and release the same nodes by turns.
+    async fn wait_for_turn(&self, deadline: Instant) -> Result<Turn, InitError> {
+        let turn = Arc::clone(&self.turn).lock_owned();
         tokio::time::timeout_at(deadline, turn).await.map_err(|_elapsed| {
             InitError::NotBegun(
                 "another call founds a cluster through this node and has not ended; this one \
@@ -96,7 +107,7 @@ impl Inner {
     /// Claims this node for a new cluster, once all others are known to be there and free.
     async fn first_claim(&self, claim: Claim, deadline: Instant) -> Result<Claim, InitError> {
         let free = tokio::time::timeout_at(deadline, async {
-            if let Some(why) = self.led_astray().await {
+            if let Some(why) = self.membership.check_advertised_address().await {
                 return Err(InitError::BadRequest(format!("{why}; nothing was changed")));
             }
             self.check_free(&claim).await
@@ -106,51 +117,36 @@ impl Inner {
                        and reach each other, or correct the list";
             Err(InitError::NotBegun(why.to_owned()))
         })?;
-        self.own_claim(claim).await
+        self.claim_self(claim).await
     }
 
-    /// Takes all steps from a claim to the first map. Returns whether this call wrote it.
-    async fn found_cluster(
-        self: &Arc<Self>,
+    /// Goes from a claim to the first map. Returns whether this call wrote it.
+    async fn create_cluster(
+        &self,
         claim: &Claim,
         turn: Turn,
         deadline: Instant,
     ) -> Result<bool, InitError> {
         match self.claim_others(claim).await {
             Ok(()) => {}
-            Err(ClaimFailure::Refused(why)) => return Err(self.give_up(claim, turn, &why).await),
+            Err(ClaimFailure::Refused(why)) => return Err(self.roll_back(claim, turn, &why).await),
             Err(ClaimFailure::Unknown(why)) => {
                 return Err(InitError::Unavailable(format!(
                     "{why}; the nodes claimed so far wait for the same call, which goes on from here"
                 )));
             }
         }
-        self.join().await.map_err(InitError::Unavailable)?;
-        self.have_founded(claim).await?;
-        self.write_map(claim, deadline).await.map_err(|why| unfinished(claim, &why))
+        self.membership.join().await.map_err(InitError::Unavailable)?;
+        self.request_initialize(claim).await?;
+        self.write_first_map(claim, deadline).await.map_err(|why| unfinished(claim, &why))
     }
 
-    /// Says why peers that dial this node's address would find another, if it is so. An address
-    /// that only this node cannot reach, as behind some routers, is taken to be right.
-    pub(super) async fn led_astray(&self) -> Option<String> {
-        let address = &self.config.peer_advertise;
-        let meeting = self.transport().meet(address);
-        let met = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, meeting).await.ok()?.ok()?;
-        (met.directory != self.directory.present().directory).then(|| {
-            format!(
-                "this node is advertised to its peers as {address}, but another node answers \
-                 there; give each an address of its own with --advertise-peer"
-            )
-        })
-    }
-
-    /// Asks every other node whether it is there and free, before anything is changed: a wrong
-    /// address on the list must not leave the right ones claimed. Releasing a claim that a node does
-    /// not hold changes nothing, and a node that is claimed refuses it.
+    /// Checks that all other nodes are up and free, so that a wrong address leaves none claimed.
+    /// The probe releases a random cluster id: a free node accepts that, a claimed one refuses.
     async fn check_free(&self, claim: &Claim) -> Result<(), InitError> {
         let nobody = Release { cluster: ClusterId(runtime::random().random()) };
         for (_, address) in others(claim) {
-            match self.ask(address, Kind::Release, nobody.encode()).await {
+            match self.ctx.ask(address, Kind::Release, nobody.encode()).await {
                 Ok(Verdict::Done) => {}
                 Ok(Verdict::Taken(why) | Verdict::Refused(why)) => {
                     return Err(InitError::Conflict(format!(
@@ -168,8 +164,8 @@ impl Inner {
     }
 
     /// Returns the id that the list gives this node.
-    fn own_place(&self, nodes: &[(NodeId, Address)]) -> Result<NodeId, InitError> {
-        let me = &self.config.peer_advertise;
+    fn own_id(&self, nodes: &[(NodeId, Address)]) -> Result<NodeId, InitError> {
+        let me = &self.ctx.config.peer_advertise;
         let own = nodes.iter().find(|(_, address)| address == me);
         own.map(|(node, _)| *node).ok_or_else(|| {
             InitError::BadRequest(format!(
@@ -180,18 +176,18 @@ impl Inner {
     }
 
     /// Claims this node, durably, before any other is claimed. Returns the claim that it holds.
-    async fn own_claim(&self, claim: Claim) -> Result<Claim, InitError> {
-        if let Some(held) = self.directory.claimed() {
+    async fn claim_self(&self, claim: Claim) -> Result<Claim, InitError> {
+        if let Some(held) = self.ctx.directory.claimed() {
             return same_claim(held, claim);
         }
-        match self.directory.claim(claim.clone()).await {
+        match self.ctx.directory.claim(claim.clone()).await {
             Ok(_) => Ok(claim),
             Err(error @ ClaimError::Taken { .. }) => {
                 Err(InitError::Conflict(format!("{error}; nothing was changed")))
             }
             Err(error @ ClaimError::NoRoom(_)) => Err(InitError::NotBegun(error.to_string())),
             Err(error @ ClaimError::Io(_)) => {
-                self.fail(error.to_string());
+                self.ctx.tasks.fail(error.to_string());
                 Err(InitError::Unavailable(error.to_string()))
             }
         }
@@ -200,7 +196,7 @@ impl Inner {
     async fn claim_others(&self, claim: &Claim) -> Result<(), ClaimFailure> {
         for (node, address) in others(claim) {
             let body = Claim { node: *node, ..claim.clone() }.encode();
-            match self.ask(address, Kind::Claim, body).await {
+            match self.ctx.ask(address, Kind::Claim, body).await {
                 Ok(Verdict::Done) => {}
                 Ok(Verdict::Taken(why) | Verdict::Refused(why)) => {
                     return Err(ClaimFailure::Refused(format!(
@@ -213,17 +209,15 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes all claims back because a node refused its own, and says what that leaves.
+    /// Releases all claims after a refusal, including those that an earlier call may have made.
     ///
-    /// Every other node is asked, for an earlier call may have claimed what this one did not come
-    /// to. The own claim goes last, and only if none can be left: it is what lets the same call
-    /// release the rest. Without it a new call would found under another id, and a node that still
-    /// holds this claim would refuse it for ever.
-    async fn give_up(self: &Arc<Self>, claim: &Claim, turn: Turn, refused: &str) -> InitError {
+    /// This node's claim goes last, and only if no other can be left. Without it a retry would use
+    /// a new cluster id, which a node that still holds the old claim would refuse for ever.
+    async fn roll_back(&self, claim: &Claim, turn: Turn, refused: &str) -> InitError {
         let release = Release { cluster: claim.cluster };
         let mut held = Vec::new();
         for (_, address) in others(claim) {
-            match self.ask(address, Kind::Release, release.encode()).await {
+            match self.ctx.ask(address, Kind::Release, release.encode()).await {
                 Ok(Verdict::Done | Verdict::Taken(_)) => {}
                 Ok(Verdict::Refused(why)) => held.push(format!("{address}: {why}")),
                 Err(why) => held.push(why),
@@ -246,17 +240,14 @@ impl Inner {
         ))
     }
 
-    /// Has node 1 create the meta shard's group.
-    async fn have_founded(self: &Arc<Self>, claim: &Claim) -> Result<(), InitError> {
+    /// Asks node 1 to initialize the meta shard.
+    async fn request_initialize(&self, claim: &Claim) -> Result<(), InitError> {
         let (first, address) = &claim.nodes[0];
         let verdict = if *first == claim.node {
-            self.found().await
+            self.initialize_meta().await
         } else {
-            match self.ask(address, Kind::Found, Release { cluster: claim.cluster }.encode()).await
-            {
-                Ok(verdict) => verdict,
-                Err(error) => Verdict::Refused(error.to_string()),
-            }
+            let body = Release { cluster: claim.cluster }.encode();
+            self.ctx.ask(address, Kind::Found, body).await.unwrap_or_else(Verdict::Refused)
         };
         match verdict {
             Verdict::Done => Ok(()),
@@ -267,27 +258,56 @@ impl Inner {
         }
     }
 
-    pub(super) async fn ask(
-        &self,
-        address: &Address,
-        kind: Kind,
-        body: Bytes,
-    ) -> Result<Verdict, String> {
-        let asked = self.transport().ask(address, kind, body);
-        let answer = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, asked)
-            .await
-            .map_err(|_elapsed| format!("{address} did not answer in time"))?
-            .map_err(|error: AskError| error.to_string())?;
-        Verdict::decode(answer).map_err(|error| format!("{address} answered nonsense: {error}"))
+    /// Writes the first map, unless there is one. Returns whether this call did.
+    async fn write_first_map(&self, claim: &Claim, deadline: Instant) -> Result<bool, String> {
+        let nodes: Vec<NodeId> = claim.nodes.iter().map(|(node, _)| *node).collect();
+        let addresses = |(node, listed): &(NodeId, Address)| {
+            if *node == claim.node {
+                return (*node, self.ctx.own_addresses());
+            }
+            let announced = self.ctx.transport().peer(*node).and_then(|peer| peer.announced());
+            let http = announced.map(|announced| announced.http).unwrap_or_default();
+            (*node, Addresses { peer: listed.0.clone(), http })
+        };
+        let first = meta::Bootstrap {
+            cluster: claim.cluster,
+            nodes: claim.nodes.iter().map(addresses).collect(),
+            shards: placement::place(&nodes, claim.shards, claim.replicas as usize),
+        };
+        let written = self.router.change_map(MetaCommand::Bootstrap(first), deadline).await;
+        written.map(|(_, changed)| changed).map_err(|error| error.to_string())
+    }
+
+    /// Waits until every shard is active. The error names those that are not.
+    async fn wait_until_active(&self, deadline: Instant) -> Result<(), String> {
+        let mut tables = self.ctx.watch_table();
+        let active = tables.wait_for(|table| table.is_known() && creating_shards(table).is_empty());
+        if tokio::time::timeout_at(deadline, active).await.is_ok() {
+            return Ok(());
+        }
+        let table = self.ctx.table();
+        if table.version() == Epoch(0) {
+            return Err("this node has not seen the map yet".into());
+        }
+        Err(format!("{} did not serve in time", creating_shards(&table).join(" ")))
+    }
+
+    #[cfg(test)]
+    pub(super) async fn lock(&self) -> Turn {
+        Arc::clone(&self.turn).lock_owned().await
     }
 }
 
-/// Why a node is not claimed.
 enum ClaimFailure {
-    /// It refused.
     Refused(String),
     /// It did not answer, or could not tell: it may be claimed.
     Unknown(String),
+}
+
+fn creating_shards(table: &RoutingTable) -> Vec<String> {
+    let records = table.meta().shards().values();
+    let creating = records.filter(|record| record.phase == Phase::Creating);
+    creating.map(|record| record.group.to_string()).collect()
 }
 
 fn unfinished(claim: &Claim, why: &str) -> InitError {
@@ -298,7 +318,7 @@ fn unfinished(claim: &Claim, why: &str) -> InitError {
     ))
 }
 
-/// Returns all nodes of a claim but the one that it claims.
+/// Returns the claim's other nodes.
 fn others(claim: &Claim) -> impl Iterator<Item = &(NodeId, Address)> {
     claim.nodes.iter().filter(|(node, _)| *node != claim.node)
 }
@@ -345,8 +365,7 @@ fn listed(addresses: &[Address]) -> Result<Vec<(NodeId, Address)>, InitError> {
     Ok((1..).map(NodeId).zip(addresses.iter().cloned()).collect())
 }
 
-/// Refuses numbers that no cluster of these nodes can have. Returns how many replicas each shard has at
-/// first.
+/// Validates the counts of shards and replicas. Returns the initial replicas per shard.
 fn replicas(request: &InitRequest) -> Result<u32, InitError> {
     let InitRequest { nodes, shards, replicas } = request;
     let bad = |why: String| Err(InitError::BadRequest(format!("{why}; nothing was changed")));
@@ -369,168 +388,4 @@ fn replicas(request: &InitRequest) -> Result<u32, InitError> {
         return bad(format!("{replicas} replicas need as many nodes, and {count} are listed"));
     }
     Ok(*replicas)
-}
-
-/// Held by whoever founds through this node, or releases it.
-pub(super) type Turn = OwnedMutexGuard<()>;
-
-/// Why a claim was not released.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ReleaseError {
-    /// It never will be.
-    #[error("the cluster has been founded; a claim cannot be released any more")]
-    Founded,
-    /// It may be held or not.
-    #[error("{0}")]
-    Unknown(String),
-}
-
-impl Inner {
-    /// Answers a claim from the node that founds a cluster.
-    pub(super) async fn claimed_by_peer(self: &Arc<Self>, body: Bytes) -> Result<Verdict, Refused> {
-        let claim = Claim::decode(body)?;
-        self.check_sound()?;
-        let listed = claim.nodes.iter().find(|(node, _)| *node == claim.node);
-        if listed.is_none_or(|(_, address)| *address != self.config.peer_advertise) {
-            return Ok(Verdict::Refused(format!(
-                "it is advertised as {}, so the list must have it under that address",
-                self.config.peer_advertise
-            )));
-        }
-        match self.directory.claim(claim.clone()).await {
-            Ok(_) => {}
-            Err(ClaimError::Taken { node, cluster }) if cluster == claim.cluster => {
-                return Ok(Verdict::Refused(held(node, cluster)));
-            }
-            Err(ClaimError::Taken { node, cluster }) => {
-                return Ok(Verdict::Taken(held(node, cluster)));
-            }
-            Err(error @ ClaimError::NoRoom(_)) => return Err(not_now(error.to_string())),
-            Err(error @ ClaimError::Io(_)) => {
-                self.fail(error.to_string());
-                return Err(not_now(error.to_string()));
-            }
-        }
-        // The claim is held from here on, whatever becomes of the rest.
-        self.join().await.map(|()| Verdict::Done).map_err(not_now)
-    }
-
-    /// Answers a release.
-    pub(super) async fn released_by_peer(
-        self: &Arc<Self>,
-        body: Bytes,
-    ) -> Result<Verdict, Refused> {
-        let Release { cluster } = Release::decode(body)?;
-        self.check_sound()?;
-        match self.directory.member() {
-            None => return Ok(Verdict::Done),
-            Some(member) if member.cluster != cluster => {
-                return Ok(Verdict::Taken(held(member.node, member.cluster)));
-            }
-            Some(_) => {}
-        }
-        // A call that founds here would go on to claim others, and nobody would release those.
-        let Ok(turn) = Arc::clone(&self.founding).try_lock_owned() else {
-            return Err(not_now("a call to found that cluster is under way there".into()));
-        };
-        match self.release(cluster, turn).await {
-            Ok(()) => Ok(Verdict::Done),
-            Err(founded @ ReleaseError::Founded) => Ok(Verdict::Refused(founded.to_string())),
-            Err(ReleaseError::Unknown(why)) => Err(not_now(why)),
-        }
-    }
-
-    /// Answers the request to create the meta shard's group.
-    pub(super) async fn found_for_peer(self: &Arc<Self>, body: Bytes) -> Result<Verdict, Refused> {
-        let Release { cluster } = Release::decode(body)?;
-        match self.directory.member() {
-            Some(member) if member.cluster == cluster => Ok(self.found().await),
-            Some(_) | None => Ok(Verdict::Refused("this node is not of that cluster".into())),
-        }
-    }
-
-    /// Creates the meta shard's group, unless it exists.
-    pub(super) async fn found(self: &Arc<Self>) -> Verdict {
-        let (Some(claim), Some(shard)) = (self.directory.claimed(), self.shard(ShardId::META))
-        else {
-            return Verdict::Refused("this node belongs to no cluster".into());
-        };
-        match shard.found(&Place::in_meta(&claim).replicas).await {
-            Ok(()) => Verdict::Done,
-            Err(error) => Verdict::Refused(error.to_string()),
-        }
-    }
-
-    /// Takes this node's claim back, if no Raft state was made under it.
-    pub(super) async fn release(
-        self: &Arc<Self>,
-        cluster: ClusterId,
-        turn: Turn,
-    ) -> Result<(), ReleaseError> {
-        let inner = Arc::clone(self);
-        let released = self.to_the_end(async move {
-            let _turn = turn;
-            inner.release_now(cluster).await
-        });
-        released.await.unwrap_or_else(|| Err(ReleaseError::Unknown("this node is stopping".into())))
-    }
-
-    async fn release_now(self: &Arc<Self>, cluster: ClusterId) -> Result<(), ReleaseError> {
-        let mut joined = self.joined.lock().await;
-        if self.directory.member().is_none_or(|member| member.cluster != cluster) {
-            return Ok(());
-        }
-        if self.has_raft_state() {
-            return Err(ReleaseError::Founded);
-        }
-        self.leave(&mut joined).await;
-        // The replica may have voted, or been given entries, until it had stopped.
-        if self.has_raft_state() {
-            return match self.take_place(&mut joined).await {
-                Ok(()) => Err(ReleaseError::Founded),
-                Err(why) => Err(self.stuck(format!(
-                    "the replica of the meta shard has voted, was closed for a release, and cannot \
-                     be opened again: {why}"
-                ))),
-            };
-        }
-        self.directory.release(cluster).await.map_err(|error| self.stuck(error.to_string()))
-    }
-
-    /// Notes that the node must not go on, claimed or not.
-    fn stuck(&self, why: String) -> ReleaseError {
-        self.fail(why.clone());
-        ReleaseError::Unknown(why)
-    }
-
-    /// Does `work` to its end, also if whoever waits for it goes: a connection that breaks must not
-    /// cut it in half. `None`: the node stops.
-    pub(super) async fn to_the_end<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Option<T> {
-        let (sender, done) = oneshot::channel();
-        // On the main thread, whichever asks: the tasks that look after the node begin here.
-        self.own(self.seams.threads.spawn_on(0, async move {
-            // Whoever waited may have gone.
-            drop(sender.send(work.await));
-        }));
-        done.await.ok()
-    }
-
-    /// Refuses where the node must stop: what its disk holds may not be what it knows.
-    pub(super) fn check_sound(&self) -> Result<(), Refused> {
-        match &*self.failed.borrow() {
-            None => Ok(()),
-            Some(why) => Err(not_now(format!("this node must stop: {why}"))),
-        }
-    }
-}
-
-fn held(node: NodeId, cluster: ClusterId) -> String {
-    format!("it is {node} of cluster {cluster} already")
-}
-
-fn not_now(why: String) -> Refused {
-    Refused::new(Reason::NotNow, why)
 }

@@ -1,57 +1,53 @@
-//! Publish and subscribe: a message goes to whoever listens at this moment, at any node, and then it is gone. The log
-//! never has it.
+//! Publish and subscribe, outside the log. [`Channels`] owns the subscriptions and the queues;
+//! clients come in through [`Node::subscriber`] and [`Node::publish`].
 //!
 //! ```text
 //!   publish --> registry --> backlog of each subscriber --> its connection
-//!         \
-//!          relay ==== one frame at a time ====> each other node: registry --> ...
+//!         '--> relay ==== one frame at a time ====> each other node: registry --> ...
 //! ```
 //!
 //! # Invariants
 //!
-//! 1. A subscriber gets a message once at most: what was sent to a node is never sent again.
-//! 2. Messages that one publisher sends one after the other arrive in that order.
-//! 3. Whoever subscribes has heard that he is subscribed before the first message, and gets all that is published from
-//!    then on, at any node that is connected to his.
-//! 4. What waits is bounded. A subscriber who is too far behind is given up, and hears of it; another node that takes
-//!    nothing for a while loses messages, and the log says so.
+//! 1. Delivery is at most once: nothing is sent to a node twice.
+//! 2. The messages of one publisher arrive in order.
+//! 3. A subscription is confirmed before its first message, and gets all that is published from
+//!    then on at any connected node.
+//! 4. Queues are bounded. A slow subscriber is dropped and told so; a slow node loses messages,
+//!    which is logged.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join;
 
-use super::{Inner, Node};
+use self::notifications::Notifications;
+use self::registry::Registry;
+use self::relay::Relay;
+use super::Node;
+use super::context::Context;
+use super::feed::Feed;
+use super::replicas::Replicas;
 use crate::limits;
 use crate::transport::peer::Peer;
 use crate::types::Release;
 
-mod backlog;
 pub mod notifications;
 mod registry;
 mod relay;
 mod survey;
 
-pub use backlog::{Delivery, Message};
-pub use registry::{Interest, Subscriber, TooMany};
+pub use registry::{Delivery, Interest, Message, Subscriber, TooMany};
 
-use notifications::Notifications;
-use registry::Registry;
-use relay::Relay;
-
-/// What a node knows of subscribers, and what waits for them and for other nodes.
-#[derive(Debug, Default)]
+/// The subscribers of a node, and the messages queued for them and for other nodes.
 pub(super) struct Channels {
+    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
+    feed: Arc<Feed>,
     registry: Arc<Registry>,
     relay: Relay,
     notifications: Notifications,
-    /// Held while a message is handed out, so that all subscribers here get messages in one order.
+    /// Held during a delivery, so that all local subscribers see one order.
     order: Mutex<()>,
-}
-
-/// Relays messages and publishes keyspace notifications, until the node stops.
-pub(super) async fn run(inner: Arc<Inner>) {
-    join(relay::run(&inner), notifications::run(&inner)).await;
 }
 
 /// A name of a channel, or a pattern of names, is too long.
@@ -70,13 +66,12 @@ impl NameTooLong {
 }
 
 impl Node {
-    /// Returns somebody who listens to nothing yet. `give_up` is called once he is too far behind: nothing reaches
-    /// him any more.
+    /// Returns a subscriber without subscriptions. `give_up` is called if it falls too far behind.
     pub fn subscriber(&self, give_up: impl Fn() + Send + Sync + 'static) -> Subscriber {
         Subscriber::new(&self.inner.channels.registry, Box::new(give_up))
     }
 
-    /// Returns how many names of this kind clients of this node listen by.
+    /// Returns how many names of this kind local clients subscribe to.
     pub fn listened_here(&self, interest: Interest) -> usize {
         self.inner.channels.registry.len(interest)
     }
@@ -90,42 +85,52 @@ impl Node {
     ) -> Result<usize, NameTooLong> {
         assert!(to != Interest::Pattern, "a message has one channel");
         NameTooLong::check(channel)?;
-        Ok(self.inner.spread(to, channel, payload).await)
+        Ok(self.inner.channels.publish(to, channel, payload).await)
     }
 }
 
-impl Inner {
-    async fn spread(&self, to: Interest, channel: &[u8], payload: &[u8]) -> usize {
-        let Channels { registry, relay, .. } = &self.channels;
-        let mut peers = self.transport().peers();
+impl Channels {
+    pub(super) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>, feed: Arc<Feed>) -> Self {
+        let (registry, relay, notifications, order) = Default::default();
+        Self { ctx, replicas, feed, registry, relay, notifications, order }
+    }
+
+    /// Relays messages and publishes keyspace notifications, until the node stops.
+    pub(super) async fn run(&self) {
+        join(relay::run(self), notifications::run(self)).await;
+    }
+
+    async fn publish(&self, to: Interest, channel: &[u8], payload: &[u8]) -> usize {
+        let Self { registry, relay, .. } = self;
+        let mut peers = self.ctx.transport().peers();
         peers.retain(|peer| peer.is_connected());
         if !peers.is_empty() {
             relay.make_room().await;
         }
-        let _order = self.channels.order.lock().unwrap_or_else(PoisonError::into_inner);
-        let hearers = registry.hearers(to, channel);
-        if hearers.is_empty() && peers.is_empty() {
+        let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let recipients = registry.recipients(to, channel);
+        if recipients.is_empty() && peers.is_empty() {
             return 0;
         }
         let message = Message::new(to, channel, payload, registry.held());
         relay.push(&message, peers.iter().map(|peer| peer.node()));
-        registry.deliver(&message, hearers)
+        registry.deliver(&message, recipients)
     }
 
-    /// Hands a message from another node, or a notification, to those who listen here.
+    /// Delivers a relayed message or a notification to local subscribers.
     fn deliver(&self, to: Interest, channel: &[u8], payload: &[u8]) {
-        let registry = &self.channels.registry;
-        let _order = self.channels.order.lock().unwrap_or_else(PoisonError::into_inner);
-        let hearers = registry.hearers(to, channel);
-        if !hearers.is_empty() {
+        let registry = &self.registry;
+        let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let recipients = registry.recipients(to, channel);
+        if !recipients.is_empty() {
             // A copy: the frame that it came in has others, too.
             let message = Message::new(to, channel, payload, registry.held());
-            registry.deliver(&message, hearers);
+            registry.deliver(&message, recipients);
         }
     }
 }
 
-/// Bytes that wait for anybody.
+/// The bytes queued for all subscribers.
 type Held = Arc<AtomicUsize>;
 
 /// Whether a node understands frames about channels: an earlier release does not.
@@ -165,9 +170,9 @@ mod tests {
         }
 
         fn publish(&self, to: Interest, channel: &str, payload: &[u8]) -> usize {
-            let hearers = self.registry.hearers(to, channel.as_bytes());
+            let recipients = self.registry.recipients(to, channel.as_bytes());
             let message = Message::new(to, channel.as_bytes(), payload, self.registry.held());
-            self.registry.deliver(&message, hearers)
+            self.registry.deliver(&message, recipients)
         }
 
         fn held(&self) -> usize {

@@ -1,12 +1,13 @@
-//! Who listens to what at this node.
+//! The subscriptions on this node, and each subscriber's backlog. Backlogs share a message's bytes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 
-use super::backlog::{Backlog, Delivery, Message};
 use super::{Held, NameTooLong};
 use crate::data::pattern::matches;
 use crate::limits;
@@ -31,16 +32,16 @@ impl Interest {
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
 
-/// Why somebody cannot subscribe. What he listens to is as it was.
+/// Why a subscription was refused. Existing ones are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TooMany {
     /// A name is too long.
     #[error(transparent)]
     Name(#[from] NameTooLong),
-    /// He would listen to too much.
+    /// The subscriber would have too many subscriptions.
     #[error("a client's subscriptions take {} MiB at most", limits::SUBSCRIPTIONS_BYTES_EACH >> 20)]
     Each,
-    /// He would have too many patterns.
+    /// The subscriber would have too many patterns.
     #[error("a client has {} patterns at most", limits::PATTERNS_EACH)]
     PatternsEach,
     /// All subscribers at this node together have as much as they may.
@@ -48,14 +49,14 @@ pub enum TooMany {
     All,
 }
 
-/// Who listens to what. Cheap to share.
+/// The subscriptions on this node.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     listeners: Mutex<Listeners>,
     held: Held,
 }
 
-/// Those who listen by a name.
+/// The subscribers of one name.
 type Listening = BTreeMap<u64, Arc<Backlog>>;
 
 #[derive(Debug, Default)]
@@ -69,7 +70,7 @@ struct Listeners {
     bytes: usize,
 }
 
-/// Somebody who listens. Dropping it ends that.
+/// A subscriber. Dropping it ends its subscriptions.
 #[derive(Debug)]
 pub struct Subscriber {
     registry: Arc<Registry>,
@@ -90,9 +91,8 @@ impl Registry {
         &self.held
     }
 
-    /// Returns who gets a message to this channel, and by which pattern. One who listens in several ways gets it as
-    /// often.
-    pub(super) fn hearers(
+    /// Returns the recipients of a message, each once per matching subscription, with the pattern.
+    pub(super) fn recipients(
         &self,
         to: Interest,
         channel: &[u8],
@@ -100,18 +100,18 @@ impl Registry {
         let listeners = self.listeners();
         let named =
             listeners.names[to as usize].get(channel).into_iter().flat_map(Listening::values);
-        let mut hearers: Vec<_> = named.map(|it| (Arc::clone(it), None)).collect();
+        let mut recipients: Vec<_> = named.map(|it| (Arc::clone(it), None)).collect();
         if to == Interest::Channel {
             let patterns = &listeners.names[Interest::Pattern as usize];
             for (pattern, listening) in patterns.iter().filter(|(it, _)| matches(it, channel)) {
-                hearers
+                recipients
                     .extend(listening.values().map(|it| (Arc::clone(it), Some(pattern.clone()))));
             }
         }
-        hearers
+        recipients
     }
 
-    /// Has a message wait for those who get it, and returns how many they are.
+    /// Queues a message for its recipients, and returns their number.
     pub(super) fn deliver(
         &self,
         message: &Arc<Message>,
@@ -125,7 +125,7 @@ impl Registry {
         count
     }
 
-    /// Gives up those who are furthest behind, until what waits for all is no more than may wait.
+    /// Drops the slowest subscribers until the total backlog is within its limit.
     fn relieve(&self) {
         while limits::MESSAGES_BYTES_MAX < self.held.load(Relaxed) {
             let behind = |backlog: &Arc<Backlog>| (backlog.bytes(), Arc::clone(backlog));
@@ -138,7 +138,7 @@ impl Registry {
         }
     }
 
-    /// Returns the names that somebody listens by, and that match a pattern, up to `bytes` of them.
+    /// Returns the subscribed names that match a pattern, up to `bytes` of them.
     pub(super) fn names(&self, interest: Interest, pattern: &[u8], bytes: usize) -> Vec<Bytes> {
         let listeners = self.listeners();
         let mut left = bytes;
@@ -151,12 +151,12 @@ impl Registry {
         fitting.cloned().collect()
     }
 
-    /// Returns how many such names somebody listens by.
+    /// Returns how many names of this kind have subscribers.
     pub(super) fn len(&self, interest: Interest) -> usize {
         self.listeners().names[interest as usize].len()
     }
 
-    /// Returns how many listen by this name.
+    /// Returns how many subscribers a name has.
     pub(super) fn count(&self, interest: Interest, name: &[u8]) -> usize {
         self.listeners().names[interest as usize].get(name).map_or(0, BTreeMap::len)
     }
@@ -173,7 +173,7 @@ impl Subscriber {
         Self { registry, backlog, names: Default::default(), bytes: 0, taken: Vec::new() }
     }
 
-    /// Checks that he may listen to all of these.
+    /// Checks that subscribing to all these names stays within the limits.
     pub fn check<'a>(
         &self,
         interest: Interest,
@@ -203,7 +203,7 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Listens to this, too. It was checked.
+    /// Subscribes to a name that has passed [`Self::check`].
     pub fn subscribe(&mut self, interest: Interest, name: &[u8]) {
         if self.names[interest as usize].contains(name) {
             return;
@@ -222,14 +222,14 @@ impl Subscriber {
         self.names[interest as usize].insert(name);
     }
 
-    /// Listens to this no more.
+    /// Unsubscribes from a name.
     pub fn unsubscribe(&mut self, interest: Interest, name: &[u8]) {
         if self.names[interest as usize].remove(name) {
             self.bytes -= self.registry.listeners().remove(interest, name, self.backlog.number);
         }
     }
 
-    /// Returns how many names of this kind he listens by.
+    /// Returns how many names of this kind it subscribes to.
     pub fn count(&self, interest: Interest) -> usize {
         self.names[interest as usize].len()
     }
@@ -239,14 +239,14 @@ impl Subscriber {
         self.names[interest as usize].iter().cloned().collect()
     }
 
-    /// Returns how many messages wait for him.
+    /// Returns how many messages are queued.
     pub fn waiting(&self) -> usize {
         self.backlog.len()
     }
 
-    /// Takes messages of about so many bytes. Those that were taken before must have been sent: they count no more.
+    /// Takes about `bytes` of messages. Those taken before must have been sent.
     pub fn take(&mut self, bytes: usize) -> &[Delivery] {
-        // A message may have come while he was unsubscribing.
+        // A message may have arrived during an unsubscribe.
         let is_wanted = |it: &Delivery| match &it.pattern {
             Some(pattern) => self.names[Interest::Pattern as usize].contains(pattern),
             None => self.names[it.message.to as usize].contains(&it.message.channel),
@@ -274,7 +274,7 @@ impl Drop for Subscriber {
 }
 
 impl Listeners {
-    /// Takes somebody off those who listen by a name. Returns how many bytes that took.
+    /// Removes a subscription, and returns the bytes that it took.
     fn remove(&mut self, interest: Interest, name: &[u8], number: u64) -> usize {
         let names = &mut self.names[interest as usize];
         if let Some(listening) = names.get_mut(name) {
@@ -286,5 +286,167 @@ impl Listeners {
         let bytes = SUBSCRIPTION_BYTES + name.len();
         self.bytes -= bytes;
         bytes
+    }
+}
+
+/// Bytes that a message takes besides its own, and as many for each who waits for it.
+const EACH_BYTES: usize = 64;
+
+/// A published message.
+#[derive(Debug)]
+pub struct Message {
+    /// [`Interest::Channel`] or [`Interest::ShardChannel`].
+    pub to: Interest,
+    /// The channel's name.
+    pub channel: Bytes,
+    /// What it says.
+    pub payload: Bytes,
+    held: Held,
+}
+
+/// A message for a subscriber.
+#[derive(Debug)]
+pub struct Delivery {
+    /// The message.
+    pub message: Arc<Message>,
+    /// The pattern that matched, or `None` for a subscription by name.
+    pub pattern: Option<Bytes>,
+}
+
+/// What a subscriber has not taken yet.
+pub(super) struct Backlog {
+    number: u64,
+    waiting: Mutex<Waiting>,
+    told: Notify,
+    give_up: Box<dyn Fn() + Send + Sync>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    deliveries: VecDeque<Delivery>,
+    /// Bytes of these, and of those that are being sent.
+    bytes: usize,
+    given_up: bool,
+}
+
+impl Message {
+    pub(super) fn new(to: Interest, channel: &[u8], payload: &[u8], held: &Held) -> Arc<Self> {
+        let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
+        let message = Self { to, channel, payload, held: Arc::clone(held) };
+        held.fetch_add(message.bytes(), Relaxed);
+        Arc::new(message)
+    }
+
+    /// Returns how many bytes it takes.
+    pub(super) fn bytes(&self) -> usize {
+        EACH_BYTES + self.channel.len() + self.payload.len()
+    }
+}
+
+impl Drop for Message {
+    fn drop(&mut self) {
+        self.held.fetch_sub(self.bytes(), Relaxed);
+    }
+}
+
+impl Delivery {
+    fn new(message: &Arc<Message>, pattern: Option<Bytes>) -> Self {
+        message.held.fetch_add(EACH_BYTES, Relaxed);
+        Self { message: Arc::clone(message), pattern }
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        self.message.held.fetch_sub(EACH_BYTES, Relaxed);
+    }
+}
+
+impl fmt::Debug for Backlog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Backlog({}, {} bytes)", self.number, self.bytes())
+    }
+}
+
+impl Backlog {
+    fn new(number: u64, give_up: Box<dyn Fn() + Send + Sync>) -> Self {
+        Self { number, waiting: Mutex::default(), told: Notify::new(), give_up }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns how far the subscriber is behind.
+    pub(super) fn bytes(&self) -> usize {
+        self.waiting().bytes
+    }
+
+    /// Returns how many messages wait.
+    fn len(&self) -> usize {
+        self.waiting().deliveries.len()
+    }
+
+    fn push(&self, delivery: Delivery) {
+        let mut waiting = self.waiting();
+        if waiting.given_up {
+            return;
+        }
+        waiting.bytes += delivery.message.bytes();
+        waiting.deliveries.push_back(delivery);
+        let is_behind = limits::UNREAD_BYTES_MAX < waiting.bytes;
+        drop(waiting);
+        if is_behind {
+            self.give_up();
+        } else {
+            self.told.notify_one();
+        }
+    }
+
+    /// Forgets what waits, and has nothing wait any more.
+    fn give_up(&self) {
+        let mut waiting = self.waiting();
+        let was_given_up = std::mem::replace(&mut waiting.given_up, true);
+        let deliveries = std::mem::take(&mut waiting.deliveries);
+        waiting.bytes = 0;
+        drop(waiting);
+        drop(deliveries);
+        if !was_given_up {
+            (self.give_up)();
+        }
+    }
+
+    /// Replaces `taken`, which has been sent, by about `bytes` of wanted messages.
+    fn take(&self, taken: &mut Vec<Delivery>, bytes: usize, is_wanted: impl Fn(&Delivery) -> bool) {
+        let sent: usize = taken.iter().map(|it| it.message.bytes()).sum();
+        taken.clear();
+        let mut waiting = self.waiting();
+        // A dropped subscriber counts for nothing.
+        waiting.bytes = waiting.bytes.saturating_sub(sent);
+        let mut moved = 0;
+        while moved < bytes
+            && let Some(next) = waiting.deliveries.pop_front()
+        {
+            if is_wanted(&next) {
+                moved += next.message.bytes();
+                taken.push(next);
+            } else {
+                waiting.bytes = waiting.bytes.saturating_sub(next.message.bytes());
+            }
+        }
+        // An empty backlog needs no memory.
+        if waiting.deliveries.is_empty() {
+            waiting.deliveries = VecDeque::new();
+        }
+        if taken.is_empty() {
+            *taken = Vec::new();
+        }
+    }
+
+    /// Waits until something waits.
+    async fn filled(&self) {
+        while self.len() == 0 {
+            self.told.notified().await;
+        }
     }
 }

@@ -19,9 +19,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Interest, Message, knows_channels};
+use super::{Channels, Interest, Message, knows_channels};
 use crate::limits;
-use crate::node::Inner;
 use crate::transport::frame::{Kind, Refused};
 use crate::transport::link::Waiting;
 use crate::transport::wire::{Malformed, put_blob, take, take_blob};
@@ -37,20 +36,19 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Relay {
     queues: Mutex<BTreeMap<NodeId, Queue>>,
-    /// Rung when there is something to send.
+    /// Notified when there is something to send.
     filled: Notify,
-    /// Rung when there is room again.
+    /// Notified when there is room again.
     sent: Notify,
 }
 
-/// What waits for one.
 #[derive(Debug, Default)]
 struct Queue {
     waiting: VecDeque<Arc<Message>>,
     bytes: usize,
     /// Whether a frame is on its way.
     is_busy: bool,
-    /// Whether nobody waits for it any more.
+    /// Whether publishers have stopped waiting for it, so that it loses messages.
     is_stuck: bool,
 }
 
@@ -90,7 +88,7 @@ impl Relay {
         }
     }
 
-    /// Has a message wait for these nodes.
+    /// Queues a message for these nodes.
     pub(super) fn push(&self, message: &Arc<Message>, nodes: impl Iterator<Item = NodeId>) {
         let mut queues = self.queues();
         for node in nodes {
@@ -125,7 +123,7 @@ impl Relay {
         frames
     }
 
-    /// Notes what became of a frame. Where one was lost, what waits behind it is lost, too: there is no connection.
+    /// Records a frame's outcome. If it was lost the connection is down, so the queue is dropped.
     fn done(&self, node: NodeId, has_arrived: bool) {
         let mut queues = self.queues();
         if let Some(queue) = queues.get_mut(&node) {
@@ -143,12 +141,12 @@ impl Relay {
 }
 
 /// Sends what is published here to the other nodes, until the node stops.
-pub(super) async fn run(inner: &Inner) {
-    let relay = &inner.channels.relay;
+pub(super) async fn run(channels: &Channels) {
+    let relay = &channels.relay;
     let mut under_way = FuturesUnordered::new();
     loop {
         for (node, body) in relay.next() {
-            let asked = inner.relay(node, body);
+            let asked = channels.relay(node, body);
             under_way.push(async move {
                 let has_arrived = match asked {
                     Some(waiting) => waiting.await.is_ok(),
@@ -165,14 +163,14 @@ pub(super) async fn run(inner: &Inner) {
     }
 }
 
-impl Inner {
+impl Channels {
     fn relay(&self, node: NodeId, body: Bytes) -> Option<Waiting> {
-        let peer = self.transport().peer(node).filter(knows_channels)?;
+        let peer = self.ctx.transport().peer(node).filter(knows_channels)?;
         peer.request(Kind::Publish, GroupId::default(), body).ok()
     }
 
     /// Takes what was published at another node.
-    pub(in crate::node) fn published_by_peer(&self, mut body: Bytes) -> Result<Bytes, Refused> {
+    pub(in crate::node) fn handle_publish(&self, mut body: Bytes) -> Result<Bytes, Refused> {
         match body.try_get_u8().map_err(Malformed::from)? {
             VERSION => {}
             other => return Err(Malformed(format!("messages of version {other}")).into()),

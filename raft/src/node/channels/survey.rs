@@ -1,4 +1,4 @@
-//! Who listens to what in the whole cluster: the other nodes are asked.
+//! Cluster-wide queries about subscriptions, for `PUBSUB`.
 //!
 //! ```text
 //!   question   1 | 0 | interest u8 | pattern u32 + bytes            which names?
@@ -13,10 +13,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::Interest;
+use super::{Channels, Interest};
 use crate::limits;
+use crate::node::Node;
 use crate::node::api::Route;
-use crate::node::{Inner, Node};
 use crate::transport::frame::{Kind, Refused};
 use crate::transport::wire::{Malformed, put_blob, take_blob};
 use crate::types::GroupId;
@@ -34,8 +34,8 @@ enum What {
 }
 
 impl Node {
-    /// Returns the names that somebody listens by and that match a pattern: at any node, or at this one alone where
-    /// clients ask each node themselves. Each node names some 4 MiB at most.
+    /// Returns the subscribed names that match a pattern, up to about 4 MiB per node. Other nodes
+    /// are asked, unless the client asks each node itself.
     pub async fn listened(&self, interest: Interest, pattern: &[u8]) -> BTreeSet<Bytes> {
         let registry = &self.inner.channels.registry;
         let here = registry.names(interest, pattern, limits::STRETCH_BYTES_MAX);
@@ -48,7 +48,7 @@ impl Node {
         names
     }
 
-    /// Returns how many listen by each of these names, at the same nodes.
+    /// Returns the number of subscribers of each name, on the same nodes.
     pub async fn listeners(&self, interest: Interest, names: &[Bytes]) -> Vec<usize> {
         let registry = &self.inner.channels.registry;
         let mut counts: Vec<_> = names.iter().map(|name| registry.count(interest, name)).collect();
@@ -75,7 +75,7 @@ impl Node {
         question.extend([VERSION, what as u8, interest as u8]);
         names.for_each(|name| put_blob(&mut question, name));
         let question = question.freeze();
-        let peers = self.inner.transport().peers();
+        let peers = self.inner.ctx.transport().peers();
         let asked = peers.iter().filter(|peer| super::knows_channels(peer)).filter_map(|peer| {
             peer.request(Kind::Listeners, GroupId::default(), question.clone()).ok()
         });
@@ -84,10 +84,10 @@ impl Node {
     }
 }
 
-impl Inner {
+impl Channels {
     /// Answers another node.
-    pub(in crate::node) fn listeners_for_peer(&self, mut body: Bytes) -> Result<Bytes, Refused> {
-        let registry = &self.channels.registry;
+    pub(in crate::node) fn handle_listeners(&self, mut body: Bytes) -> Result<Bytes, Refused> {
+        let registry = &self.registry;
         let (what, interest) = head(&mut body)?;
         let mut answer = BytesMut::new();
         while !body.is_empty() {

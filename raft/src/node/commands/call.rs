@@ -1,19 +1,13 @@
-//! Operations on data, called by name: those that write go through the log, those that read do not.
-//! Who waits for a key to change does so at any node that has a replica of its shard.
+//! Operations called by name, and waits for keys. Writes go through the log, reads do not. A client
+//! can wait for a key at any node with a replica of its shard.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rand::RngExt as _;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use super::api::{
-    Answer, Bound, Consistency, Elsewhere, Guarantee, Operation, OutputsAnswer, Query, Refusal,
-    RequestError, Route, WriteAnswer, WriteResult,
-};
-use super::channels::Interest;
-use super::{Inner, Node};
 use crate::command::Command;
 use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published};
@@ -23,12 +17,18 @@ use crate::data::key::exists::{DBSIZE, RANDOMKEY};
 use crate::data::key::sort;
 use crate::data::{self, Failure};
 use crate::limits;
+use crate::node::Node;
+use crate::node::api::{
+    Answer, Bound, Consistency, Elsewhere, Guarantee, Operation, OutputsAnswer, Query, Refusal,
+    RequestError, Route, WriteAnswer, WriteResult,
+};
+use crate::node::channels::Interest;
 use crate::runtime;
 use crate::shard::Shard;
 use crate::shard::waits::KeyWait;
-use crate::types::{Key, Release, Revision, ShardId, Slot};
+use crate::types::{Key, Revision, ShardId, Slot};
 
-/// What Redis says of keys that cannot be changed at once.
+/// Redis's error for keys in different slots.
 pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// How many keys with a prefix were deleted.
@@ -40,8 +40,17 @@ pub struct PrefixDeleted {
     pub complete: bool,
 }
 
+/// Where to wait for a key.
+#[derive(Debug)]
+pub enum Waiting {
+    /// Here: a place in the key's line.
+    Here(KeyWait),
+    /// No replica is here. Waits are not forwarded: they would tie up the peer connection.
+    Elsewhere(Elsewhere),
+}
+
 impl Node {
-    /// Makes a call of an operation's name and its words, as a client gave them.
+    /// Parses and validates a call from an operation's name and arguments.
     pub fn parse(&self, name: &[u8], words: Vec<Bytes>) -> Result<Call, Failure> {
         let unknown = || {
             let name = name.escape_ascii();
@@ -51,7 +60,7 @@ impl Node {
         self.call(operation, words)
     }
 
-    /// Makes a call of an operation's number and its words, as a client gave them.
+    /// Validates a call from an operation's number and arguments.
     pub fn call(&self, operation: u16, words: Vec<Bytes>) -> Result<Call, Failure> {
         let call = Call { operation, words };
         let spec = data::check(&call)?;
@@ -76,28 +85,28 @@ impl Node {
         Ok(sort::reading(call))
     }
 
-    /// Whether one shard has all keys, so that any of them can change at once. Clients that route themselves are
-    /// told otherwise: they go by slots.
+    /// Whether one shard has all keys, so that any can change atomically. False for clients that
+    /// route by slot themselves.
     pub fn keeps_keys_together(&self) -> bool {
-        self.route == Route::Proxy && self.inner.data_shards().is_ok_and(|shards| shards.len() == 1)
+        self.route == Route::Proxy
+            && self.inner.replicas.data_shards().is_ok_and(|shards| shards.len() == 1)
     }
 
     /// Returns which shard should own each slot, as of now. None does while the map is not known.
     pub fn slot_map(&self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
-        let table = self.inner.table();
+        let table = self.inner.ctx.table();
         move |slot| table.shard_of(slot)
     }
 
-    /// Carries out operations that [`Node::parse`] has let pass, one after another with nothing between them.
-    /// All keys are of one shard. `consistency` is for those that only read; of these it answers as many as an
-    /// answer holds, one at least. The calls are there again when it returns.
+    /// Runs parsed calls atomically on one shard, and leaves `calls` as it was. If all are reads,
+    /// `consistency` applies, and as many are answered as fit into one answer, at least one.
     pub async fn run(
         &self,
         calls: &mut Vec<Call>,
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<OutputsAnswer, RequestError> {
-        self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let rights = self.permit_calls(calls)?;
         let taken = std::mem::take(calls);
         let operation = if taken.iter().any(Call::writes) {
@@ -105,7 +114,7 @@ impl Node {
         } else {
             Operation::Read { query: Query::Run(taken), consistency }
         };
-        let answer = self.inner.serve(&operation, self.route, deadline).await;
+        let answer = self.inner.router.serve(&operation, self.route, deadline).await;
         if let Operation::Write(Command::Run(batch)) = operation {
             *calls = batch.calls;
         } else if let Operation::Read { query: Query::Run(taken), .. } = operation {
@@ -139,34 +148,32 @@ impl Node {
         answer
     }
 
-    /// Carries out operations, unless one of the watched keys has another revision by then; 0 stands for a
-    /// key that is not there.
+    /// Runs calls unless a watched key has another revision by then. Revision 0 means absent.
     pub async fn run_if(
         &self,
         watched: Vec<(Key, Revision)>,
         calls: Vec<Call>,
         deadline: Instant,
     ) -> Result<OutputsAnswer, RequestError> {
-        self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let rights = self.permit_calls(&calls)?;
         let operation = Operation::Write(batch(watched, calls, rights));
-        let answer = self.inner.serve(&operation, self.route, deadline).await?;
+        let answer = self.inner.router.serve(&operation, self.route, deadline).await?;
         Ok(self.published(outputs(answer)).await)
     }
 
-    /// Deletes the keys that begin with `prefix`, a bounded number an entry, until none is left or the
-    /// deadline is near. Others may write such keys meanwhile.
+    /// Deletes keys with `prefix` in bounded steps, until none is left or the deadline is near.
     pub async fn delete_prefix(
         &self,
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<PrefixDeleted, RequestError> {
-        self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let shards = self.asked_shards().map_err(RequestError::NotApplied)?;
         let mut sum = PrefixDeleted { deleted: 0, complete: true };
         for shard in shards {
             loop {
-                // What was deleted should be said, rather than that time ran out.
+                // Report partial progress rather than a timeout.
                 if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
                     return Ok(PrefixDeleted { complete: false, ..sum });
                 }
@@ -199,7 +206,7 @@ impl Node {
 
     /// Counts the keys of all shards, those that have expired and are still to be removed included.
     pub async fn count_keys(&self, deadline: Instant) -> Result<u64, RequestError> {
-        self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let shards = self.asked_shards().map_err(RequestError::NotApplied)?;
         let counts = shards.into_iter().map(|it| self.run_at(it, &DBSIZE, Vec::new(), deadline));
         let counts = try_join_all(counts).await?;
@@ -212,7 +219,7 @@ impl Node {
 
     /// Returns some key, if there is one.
     pub async fn any_key(&self, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
-        self.inner.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let mut shards = self.asked_shards().map_err(RequestError::NotApplied)?;
         while !shards.is_empty() {
             let number = runtime::random().random::<u64>();
@@ -226,18 +233,7 @@ impl Node {
         Ok(None)
     }
 
-    /// Returns the shards that a request about all keys is for: all, or where none is forwarded those that are
-    /// led here.
-    pub(super) fn asked_shards(&self) -> Result<Vec<ShardId>, Refusal> {
-        let mut shards = self.inner.data_shards()?;
-        if self.route != Route::Proxy {
-            let led = |shard: Shard| shard.leadership().leader == Some(shard.me());
-            shards.retain(|shard| self.inner.shard(*shard).is_some_and(led));
-        }
-        Ok(shards)
-    }
-
-    /// Has one shard carry out an operation that names no keys, and so needs rights on all.
+    /// Runs a keyless operation on one shard. It needs rights on all keys.
     async fn run_at(
         &self,
         shard: ShardId,
@@ -253,9 +249,43 @@ impl Node {
             data::Operation::named(operation.name.as_bytes()).expect("it is listed");
         let command = batch(Vec::new(), vec![Call { operation, words }], None);
         let operation = Operation::Change { shard, command };
-        let answer = Box::pin(self.inner.serve(&operation, self.route, deadline)).await?;
+        let answer = Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
         let answered = outputs(answer).outputs.and_then(|mut outputs| outputs.pop());
         Ok(answered.expect("one call has one answer"))
+    }
+
+    /// Queues one request for a change of `key`. Read the key linearizably afterwards: any later
+    /// change but an expiry wakes the queue.
+    pub fn wait_for(&self, key: &Key) -> Result<Waiting, RequestError> {
+        self.place(key, true)
+    }
+
+    /// Like [`Node::wait_for`], for many clients at once. The caller bounds the number of keys.
+    pub fn wait_for_many(&self, key: &Key) -> Result<Waiting, RequestError> {
+        self.place(key, false)
+    }
+
+    fn place(&self, key: &Key, is_requests: bool) -> Result<Waiting, RequestError> {
+        let consistency = Consistency::Linearizable;
+        let read = Operation::Read { query: Query::Get(key.clone()), consistency };
+        let target = self.inner.router.target(&read);
+        let refuse = |refusal: Refusal| RequestError::NotApplied(refusal);
+        if let Some(here) = &target.here {
+            let waiting =
+                || self.inner.replicas.all().iter().map(Shard::waiting_requests).sum::<usize>();
+            if is_requests && limits::KEY_WAITS_MAX <= waiting() {
+                return Err(refuse(Refusal::Overloaded { bound: Bound::KeyWaits }));
+            }
+            // In this order: a replica that halts wakes those in line once, and then nobody.
+            let place = here.wait_for(key.clone(), is_requests);
+            if here.halted().is_none() {
+                return Ok(Waiting::Here(place));
+            }
+        }
+        self.inner.router.refuse_at_once(&target).map_err(refuse)?;
+        let shard = target.shard.unwrap_or(ShardId::META);
+        let elsewhere = self.inner.router.led_elsewhere(&target).map(Waiting::Elsewhere);
+        elsewhere.ok_or_else(|| refuse(Refusal::NoLeader { shard, waited_ms: 0 }))
     }
 }
 
@@ -288,66 +318,5 @@ fn outputs(answer: Answer) -> OutputsAnswer {
         | Answer::Scanned(_)
         | Answer::Owned { .. }
         | Answer::Map { .. } => unreachable!("operations are answered with outputs"),
-    }
-}
-
-impl Inner {
-    /// Waits until every node of the cluster understands operations in its log.
-    pub(super) async fn knows_operations(&self, deadline: Instant) -> Result<(), Refusal> {
-        let known = |release: Release| Release::OPERATIONS <= release;
-        if known(self.table().meta().release()) {
-            return Ok(());
-        }
-        let mut tables = self.table.subscribe();
-        let reached = tables.wait_for(|table| known(table.meta().release()));
-        if timeout_at(deadline, reached).await.is_ok_and(|reached| reached.is_ok()) {
-            return Ok(());
-        }
-        Err(if self.table().is_known() { Refusal::OldRelease } else { self.no_replica() })
-    }
-}
-
-/// Where to wait for a key.
-#[derive(Debug)]
-pub enum Waiting {
-    /// Here: a place in the key's line.
-    Here(KeyWait),
-    /// This node has no replica that would hear of it. No other node is asked to wait: that would hold
-    /// a part of the connection to it.
-    Elsewhere(Elsewhere),
-}
-
-impl Node {
-    /// Gets in line for a change of `key`, for one request. Look the key up after that, linearizably: what the
-    /// answer does not reflect wakes the line, but for an expiry.
-    pub fn wait_for(&self, key: &Key) -> Result<Waiting, RequestError> {
-        self.place(key, true)
-    }
-
-    /// Does the same for all who wait for it here: how many keys they may name is for the caller to bound.
-    pub fn wait_for_many(&self, key: &Key) -> Result<Waiting, RequestError> {
-        self.place(key, false)
-    }
-
-    fn place(&self, key: &Key, is_requests: bool) -> Result<Waiting, RequestError> {
-        let consistency = Consistency::Linearizable;
-        let target =
-            self.inner.target(&Operation::Read { query: Query::Get(key.clone()), consistency });
-        let refuse = |refusal: Refusal| RequestError::NotApplied(refusal);
-        if let Some(here) = &target.here {
-            let waiting = || self.inner.shards().iter().map(Shard::waiting_requests).sum::<usize>();
-            if is_requests && limits::KEY_WAITS_MAX <= waiting() {
-                return Err(refuse(Refusal::Overloaded { bound: Bound::KeyWaits }));
-            }
-            // In this order: a replica that halts wakes those in line once, and then nobody.
-            let place = here.wait_for(key.clone(), is_requests);
-            if here.halted().is_none() {
-                return Ok(Waiting::Here(place));
-            }
-        }
-        self.inner.refuse_at_once(&target).map_err(refuse)?;
-        let shard = target.shard.unwrap_or(ShardId::META);
-        let elsewhere = self.inner.led_elsewhere(&target).map(Waiting::Elsewhere);
-        elsewhere.ok_or_else(|| refuse(Refusal::NoLeader { shard, waited_ms: 0 }))
     }
 }

@@ -1,12 +1,11 @@
-//! Pages of a list over all shards: each shard is asked for its stretch, in parallel, and what all
-//! have seen is merged.
+//! Paged listing: all shards are scanned in parallel, and merged as far as every one has looked.
 //!
 //! ```text
 //!   s1: a d g . . upto g      |
 //!   s2: b c e f m   (all)     |   page: a b c d e f g, next after g: s1 was not asked beyond
 //! ```
 //!
-//! A page is linearizable in each shard, or as old as it says, and no snapshot over them.
+//! A page is linearizable per shard, or as stale as it says. It is no snapshot across shards.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +13,18 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use super::api::{
-    Answer, Consistency, Facts, Guarantee, Operation, Page, Refusal, RequestError, Scanned,
-};
-use super::{Inner, Node};
 use crate::data::access::Permission;
 use crate::limits;
+use crate::node::Node;
+use crate::node::api::{
+    Answer, Consistency, Facts, Guarantee, Operation, Page, RequestError, Scanned,
+};
 use crate::shard::scan::{Listed, Scan};
-use crate::types::{ClusterId, ShardId};
 
 impl Node {
-    /// Lists keys of all shards, at most [`limits::PAGE_KEYS_MAX`], and ends the page near
-    /// `bytes_max`.
-    ///
-    /// A stale page goes back behind none of `seen`: where the page before it came from.
-    ///
-    /// A user's list goes through the prefixes that it may read, so that no cursor names a key of others.
+    /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `bytes_max`. A stale page is no older
+    /// than `seen`, the previous page's source. A user's listing covers only the prefixes that it
+    /// may read, so that no cursor reveals other keys.
     pub async fn list(
         &self,
         scan: Scan,
@@ -72,39 +67,17 @@ impl Node {
         let ask = async |shard| {
             let consistency = not_before(consistency, seen.iter().find(|it| it.shard == shard));
             let operation = Operation::Scan { shard, scan: scan.clone(), consistency };
-            let answer = Box::pin(self.inner.serve(&operation, self.route, deadline)).await?;
+            let answer =
+                Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
             let Answer::Scanned(scanned) = answer else { unreachable!("it was a scan") };
             Ok::<_, RequestError>(*scanned)
         };
         let stretches = try_join_all(shards.into_iter().map(ask)).await?;
         Ok(merge(stretches, keys_max))
     }
-
-    /// Returns the cluster that the node belongs to, if it does.
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.inner.directory.member().map(|member| member.cluster)
-    }
-
-    /// Returns the wall clock, in Unix milliseconds: for deadlines that leave the cluster or come from
-    /// outside.
-    pub fn wall_ms(&self) -> u64 {
-        self.inner.seams.clock.wall_ms()
-    }
 }
 
-impl Inner {
-    /// Returns the shards that hold keys, as far as the map is known.
-    pub(super) fn data_shards(&self) -> Result<Vec<ShardId>, Refusal> {
-        let table = self.table();
-        if !table.is_known() {
-            return Err(self.no_replica());
-        }
-        let shards = table.meta().shards().keys().copied();
-        Ok(shards.filter(|shard| *shard != ShardId::META).collect())
-    }
-}
-
-/// Has a stale answer reflect what an earlier one did.
+/// Makes a stale read at least as new as an earlier one.
 fn not_before(consistency: Consistency, seen: Option<&Facts>) -> Consistency {
     match consistency {
         Consistency::Stale { max_staleness, min_applied } => {
@@ -145,7 +118,7 @@ mod tests {
     use super::*;
     use crate::data::collection::Kind;
     use crate::shard::scan::Stretch;
-    use crate::types::{Epoch, LogTime, NodeId, Revision, Term};
+    use crate::types::{Epoch, LogTime, NodeId, Revision, ShardId, Term};
 
     fn scanned(keys: &[&'static str], upto: Option<&'static str>) -> Scanned {
         let listed = |key: &&'static str| Listed {

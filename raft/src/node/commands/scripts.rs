@@ -1,20 +1,20 @@
-//! The scripts that clients have sent to this node, for those who then send only the hash.
+//! The script cache of this node, for `EVALSHA`, and the translation of `FCALL` into a script.
 //!
-//! A shard is always sent the text, so it does not matter who leads it. What is asked of another node, or after a
-//! restart, is answered with `NOSCRIPT`, on which clients send the text again.
+//! Shards always get the text, so it does not matter who leads. An unknown hash is answered with
+//! `NOSCRIPT`, on which clients send the text again.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::Node;
 use crate::command::call::{Call, Output};
+use crate::data::script::{FCALL, FCALL_RO};
 use crate::data::{Failure, Operation};
 use crate::limits;
-use crate::script;
+use crate::node::Node;
+use crate::script::{self, library};
 
-/// What `SCRIPT HELP` says.
 const HELP: &[&str] = &[
     "SCRIPT subcommand [argument ...], where the subcommand is one of:",
     "LOAD script",
@@ -31,7 +31,7 @@ const HELP: &[&str] = &[
 
 /// Scripts, by their SHA-1.
 #[derive(Debug, Default)]
-pub(super) struct Scripts(Mutex<Known>);
+pub(crate) struct Scripts(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -43,7 +43,6 @@ struct Known {
 }
 
 impl Known {
-    /// Returns a script that was sent before.
     fn find(&mut self, hash: &[u8]) -> Option<Bytes> {
         let hash = Bytes::from(hash.to_ascii_lowercase());
         let (used, text) = self.texts.get_mut(&hash)?;
@@ -77,7 +76,7 @@ impl Scripts {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts the text of a script into a call that has its hash, if it is known, and remembers the text of others.
+    /// Replaces a known hash by its script, and caches scripts that are sent as text.
     pub(super) fn complete(&self, mut call: Call) -> Call {
         let is_eval =
             || Operation::numbered(call.operation).is_some_and(|it| it.name.starts_with("EVAL"));
@@ -140,6 +139,26 @@ impl Node {
                     .into(),
             )),
         }
+    }
+
+    /// Turns an `FCALL` into a script.
+    pub(super) fn with_function(
+        &self,
+        operation: &Operation,
+        mut call: Call,
+    ) -> Result<Call, Failure> {
+        if ![FCALL.name, FCALL_RO.name].contains(&operation.name) {
+            return Ok(call);
+        }
+        let libraries = self.libraries();
+        let (library, function) = libraries.find(&call.words[0]).ok_or("ERR Function not found")?;
+        if function.flags.iter().any(|flag| flag == "no-writes") {
+            (call.operation, _) = Operation::named(FCALL_RO.name.as_bytes()).expect("it is listed");
+        } else if operation.name == FCALL_RO.name {
+            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+        }
+        call.words[0] = library::caller(library, function);
+        Ok(call)
     }
 }
 

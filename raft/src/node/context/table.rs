@@ -1,116 +1,25 @@
-//! Where keys are and who leads them, for clients that find the way themselves.
+//! The routing table: the cluster map, indexed by slot.
 //!
-//! It is what the node goes by itself: told without asking anyone, also where nobody leads. It may
-//! be old, so it says how old, and whoever is led astray by it is refused by the shard, never
-//! answered wrongly.
-//!
-//! # The table
-//!
-//! Where keys and shards are, as this node knows it: the cluster's map, made quick to ask.
-//!
-//! A table is a value. Whoever follows the map publishes a new one for each change; a request takes
-//! the newest and keeps it for one attempt. It may lag behind, and never decides who owns a slot:
-//! the shards do that, and a request that was led astray comes back and takes a newer one.
+//! A table is immutable. Each change of the map publishes a new one, and a request keeps one for
+//! one attempt. It may be stale: shards check slot ownership, and a misrouted request is retried.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::{Inner, Node};
 use crate::command::meta::ShardRecord;
+use crate::limits;
 use crate::state::meta::Meta;
-use crate::types::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot};
+use crate::types::{Epoch, GroupId, ReplicaId, ShardId, Slot};
 
-/// What a node knows of the way to each key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Routing {
-    /// The cluster. `None`: the node belongs to none yet.
-    pub cluster: Option<ClusterId>,
-    /// The version of the slot map: the highest that an answer carries by it.
-    pub epoch: Epoch,
-    /// Milliseconds since the leader of the meta shard was last heard of; `None`: nobody is known to
-    /// lead it.
-    pub age_ms: Option<u64>,
-    /// Where clients reach the nodes that have said so, by id.
-    pub nodes: Vec<(NodeId, String)>,
-    /// The shards that own slots, by id.
-    pub shards: Vec<ShardRoute>,
-}
-
-/// What a node knows of the way to a shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShardRoute {
-    /// Which one.
-    pub shard: ShardId,
-    /// The slots that it owns.
-    pub slots: Vec<RangeInclusive<Slot>>,
-    /// The nodes that keep its replicas. The first should lead.
-    pub replicas: Vec<NodeId>,
-    /// The leader, as the replica here knows it. `None` without one here, too.
-    pub leader: Option<NodeId>,
-    /// Milliseconds since that leader was last heard of, or where this node leads since a majority
-    /// confirmed it.
-    pub age_ms: Option<u64>,
-}
-
-impl Node {
-    /// Returns where keys are, as this node knows it, without asking anyone.
-    pub fn routing(&self) -> Routing {
-        let inner = &self.inner;
-        let table = inner.table();
-        let records = table.meta().shards().values();
-        let nodes = self.status().nodes.into_iter();
-        Routing {
-            cluster: inner.directory.member().map(|member| member.cluster),
-            epoch: records.clone().map(|record| record.epoch).max().unwrap_or_default(),
-            age_ms: inner.led(ShardId::META).and_then(|(_, age_ms)| age_ms),
-            nodes: nodes.filter_map(|node| Some((node.node, node.http?))).collect(),
-            shards: records
-                .filter(|record| !record.slots.is_empty())
-                .map(|record| inner.route_to(record))
-                .collect(),
-        }
-    }
-}
-
-impl Inner {
-    fn route_to(&self, record: &ShardRecord) -> ShardRoute {
-        let shard = record.group.shard;
-        let led = self.led(shard);
-        ShardRoute {
-            shard,
-            slots: record.slots.clone(),
-            replicas: record.replicas.iter().map(|replica| replica.node()).collect(),
-            leader: led.map(|(leader, _)| leader),
-            age_ms: led.and_then(|(_, age_ms)| age_ms),
-        }
-    }
-
-    /// Returns who leads a shard, as its replica here knows it, and how old the last sign of that
-    /// leader is.
-    fn led(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
-        let replica = self.shard(shard)?;
-        let leader = replica.leadership().leader?;
-        let node = ReplicaId::node(leader);
-        let age_ms = if leader == replica.me() {
-            replica.confirmed_ms_ago()
-        } else {
-            self.transport().peer(node).and_then(|peer| peer.heard_ms_ago())
-        };
-        Some((node, age_ms))
-    }
-}
-
-/// The routing table of a node.
 #[derive(Debug, Default)]
-pub(super) struct RoutingTable {
+pub(crate) struct RoutingTable {
     meta: Arc<Meta>,
-    /// Ascending, and none touches two shards.
+    /// Ascending and disjoint.
     slots: Vec<(RangeInclusive<Slot>, ShardId)>,
 }
 
 impl RoutingTable {
-    /// Makes the table of a map.
-    pub(super) fn of(meta: Arc<Meta>) -> Self {
+    pub(crate) fn of(meta: Arc<Meta>) -> Self {
         let ranges = |record: &ShardRecord| {
             let shard = record.group.shard;
             record.slots.clone().into_iter().map(move |range| (range, shard))
@@ -120,41 +29,44 @@ impl RoutingTable {
         Self { meta, slots }
     }
 
-    /// Returns the map.
-    pub(super) fn meta(&self) -> &Meta {
+    pub(crate) fn meta(&self) -> &Meta {
         &self.meta
     }
 
     /// Returns the map's count of changes. 0: it is not known.
-    pub(super) fn version(&self) -> Epoch {
+    pub(crate) fn version(&self) -> Epoch {
         self.meta.version()
     }
 
-    /// Whether the map is known.
-    pub(super) fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.version() != Epoch(0)
     }
 
     /// Returns the shard that should own `slot`, if the map is known.
-    pub(super) fn shard_of(&self, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn shard_of(&self, slot: Slot) -> Option<ShardId> {
         let at = self.slots.partition_point(|(range, _)| *range.end() < slot);
         let (range, shard) = self.slots.get(at)?;
         range.contains(&slot).then_some(*shard)
     }
 
-    /// Returns what the map says of a shard.
-    pub(super) fn record(&self, shard: ShardId) -> Option<&ShardRecord> {
+    pub(crate) fn record(&self, shard: ShardId) -> Option<&ShardRecord> {
         self.meta.shards().get(&shard)
     }
 
-    /// Returns what the map says of a group, if it keeps its shard still.
-    pub(super) fn record_of(&self, group: GroupId) -> Option<&ShardRecord> {
+    /// Returns the record of a group's shard, unless another group has replaced it.
+    pub(crate) fn record_of(&self, group: GroupId) -> Option<&ShardRecord> {
         self.record(group.shard).filter(|record| record.group == group)
     }
 
-    /// Whether the map has this replica in this group, be it to come, to stay or to go.
-    pub(super) fn lists(&self, group: GroupId, replica: ReplicaId) -> bool {
+    /// Whether the map lists this replica in this group: joining, staying or leaving.
+    pub(crate) fn lists(&self, group: GroupId, replica: ReplicaId) -> bool {
         self.record_of(group).is_some() && self.meta.replicas(group.shard).contains(&replica)
+    }
+
+    /// Returns each shard's share of [`limits::HISTORY_BYTES_MAX`].
+    pub(crate) fn history_bytes_max(&self) -> usize {
+        let data_shards = self.meta.shards().len().saturating_sub(1);
+        limits::HISTORY_BYTES_MAX / data_shards.max(1)
     }
 }
 

@@ -7,7 +7,7 @@
 //! in version 3:                         release major u16 | minor u16
 //! ```
 //!
-//! (in a [`crate::node::record`], boots as in [`crate::transport::boots`], claim as in
+//! (in a [`super::record`], boots as in [`crate::transport::boots`], claim as in
 //! [`crate::transport::bootstrap`])
 //!
 //! # Invariants
@@ -29,9 +29,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rand::{Rng, RngExt};
 
+use super::record::{Record, RecordError};
 use crate::disk::{Disk, is_passing};
-use crate::node::facts;
-use crate::node::record::{Record, RecordError};
+use crate::node::own_release;
 use crate::transport::boots::Boots;
 use crate::transport::bootstrap::Claim;
 use crate::transport::handshake::Member;
@@ -47,8 +47,7 @@ const ADVICE: &str =
 /// What a data directory turned out to be.
 #[derive(Debug)]
 pub enum Opened {
-    /// It has no identity yet: call [`Identity::first`], then [`Identity::publish`] once the log
-    /// is there.
+    /// It is new: call [`Identity::first`], then [`Identity::publish`] once the log exists.
     First,
     /// It has one: call [`Identity::start`] before anything else.
     Again(Box<Identity>),
@@ -116,7 +115,7 @@ impl From<io::Error> for ClaimError {
 pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Opened, RecordError> {
     let read = RECORD.read_since(FIRST_VERSION, &*disk, &path, ADVICE)?;
     let Some((version, body)) = read else { return Ok(Opened::First) };
-    let (file, build) = (path.join(RECORD.name), facts::release());
+    let (file, build) = (path.join(RECORD.name), own_release());
     match Known::decode(version, body) {
         Ok(Known { needs: needed, .. }) if build < needed => {
             Err(RecordError::Release { path: file, needed, build })
@@ -127,8 +126,7 @@ pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Opened, RecordError> {
 }
 
 impl Identity {
-    /// Draws the identity of a new directory, in its first start, which supports leaders for
-    /// `lease`. It is not on disk yet.
+    /// Generates the identity of a new directory that grants leases of `lease`, in memory.
     pub fn first(
         disk: Arc<dyn Disk>,
         path: PathBuf,
@@ -146,8 +144,7 @@ impl Identity {
         self.write(&self.known)
     }
 
-    /// Adds a start, which supports leaders for `lease`, durably. Before this returns nothing may be
-    /// written under the new boot.
+    /// Records a start that grants leases of `lease`. Nothing may be written under its boot before.
     pub fn start(&mut self, lease: Duration, random: &mut impl Rng) -> io::Result<()> {
         let mut known = self.known.clone();
         known.boots.add(random.random());
@@ -155,13 +152,12 @@ impl Identity {
         self.replace(known)
     }
 
-    /// Returns the longest time that this start, or an earlier one, supports a leader for.
+    /// Returns the longest lease that this or an earlier start may have granted.
     pub fn lease(&self) -> Duration {
         self.known.lease
     }
 
-    /// Forgets, durably, that earlier starts supported leaders for longer than `lease`. Call it once
-    /// [`Identity::lease`] has passed since this start.
+    /// Lowers the recorded lease. Call it once [`Identity::lease`] has passed since this start.
     pub fn forget_longer_leases(&mut self, lease: Duration) -> io::Result<()> {
         if self.known.lease <= lease {
             return Ok(());
@@ -169,14 +165,14 @@ impl Identity {
         self.replace(Known { lease, ..self.known.clone() })
     }
 
-    /// Takes the claim, durably, if the node is nobody's. The same claim is answered alike.
+    /// Takes the claim, durably, if the node is free. Idempotent.
     pub fn claim(&mut self, claim: &Claim) -> Result<Claimed, ClaimError> {
         match &self.known.claim {
             Some(held) if held == claim || held.is_joined_by(claim) => Ok(Claimed::Before),
             Some(held) => Err(taken(held)),
             None => {
                 // The cluster may use all of this release by now.
-                let (claim, needs) = (Some(claim.clone()), facts::release());
+                let (claim, needs) = (Some(claim.clone()), own_release());
                 self.replace(Known { claim, needs, ..self.known.clone() })?;
                 Ok(Claimed::Now)
             }
@@ -494,9 +490,9 @@ mod tests {
         let mut identity = first(&disk, 1);
         assert_eq!(identity.known.version(), FIRST_VERSION, "the first release can still read it");
         identity.claim(&claim(7, 2)).unwrap();
-        assert_eq!(again(&disk).known.needs, facts::release());
+        assert_eq!(again(&disk).known.needs, own_release());
         identity.need(Release::FIRST).unwrap();
-        assert_eq!(again(&disk).known.needs, facts::release(), "what is there stays");
+        assert_eq!(again(&disk).known.needs, own_release(), "what is there stays");
         let next = Release { major: u16::MAX, minor: 1 };
         identity.need(next).unwrap();
         let error = open_at(&disk).unwrap_err();

@@ -1,32 +1,29 @@
-//! The data directory: who it says this node is, what the node remembers of its peers, and the
-//! order in which all of that comes to be.
+//! The data directory. [`open`] locks it and returns a [`Directory`], which owns its files.
 //!
 //! ```text
 //!   lock         held while a process uses the directory
-//!   reserve      room that the next start may need on a full disk
-//!   identity     the last to appear: without it the directory is new
+//!   reserve      space that the next start may need on a full disk
+//!   identity     created last: without it the directory is new
 //!   memory       what is remembered of the peers
 //!   log/         the log
 //!   snapshots/   the snapshots
 //! ```
 //!
-//! At the first start the log comes before the identity; at each later one the identity's new boot
-//! is durable before the log is opened under it. So whatever a crash leaves is either new, or whole
-//! (D2, D8).
-//!
-//! Whatever waits for the disk does so beside the thread that serves requests, and neither the identity
-//! nor the memory is locked meanwhile.
+//! The first start creates the log before the identity; later ones record their boot in the
+//! identity before they open the log. So a crash leaves the directory either new or complete (D2,
+//! D8). Disk I/O runs off the threads that serve requests, with neither identity nor memory locked.
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rand::Rng;
 
-use super::identity::{self, ClaimError, Claimed, Identity, Opened};
-use super::peer_memory::{self, PeerMemory};
-use super::{NodeConfig, Seams, StartError, facts};
+use self::identity::{ClaimError, Claimed, Identity, Opened};
+use self::peer_memory::PeerMemory;
+use super::{BUILD, NodeConfig, Seams, StartError};
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskFile, Space, is_passing};
 use crate::net::Address;
@@ -37,12 +34,16 @@ use crate::transport::refusal::Refusal;
 use crate::types::{ClusterId, NodeId, Release, Sequence};
 use crate::wal::{self, Place, Start, Wal, WalConfig, Writer};
 
+pub mod identity;
+pub mod peer_memory;
+pub(super) mod record;
+pub mod stopped;
+
 /// How often what is remembered of the peers is saved, if it changed.
 const MEMORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The file that holds room for the next start.
 const RESERVE: &str = "reserve";
 
-/// A data directory in use.
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
@@ -54,8 +55,10 @@ pub(super) struct Directory {
     /// How long this process supports a leader whose message it took.
     lease: Duration,
     identity: Mutex<Identity>,
+    /// The node id in `identity`, or 0. Every request reads it, so it is kept outside the lock.
+    node: AtomicU32,
     memory: Mutex<PeerMemory>,
-    /// Held by whoever writes files, to the end of that.
+    /// Serializes file writes.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// The last durable sequence of the log as this start found it.
     recovered: Sequence,
@@ -84,6 +87,7 @@ pub(super) fn open(
         http: config.http_advertise.clone(),
         zone: config.zone.clone().unwrap_or_default(),
         lease: config.settings.election_max,
+        node: AtomicU32::new(node_id(&identity)),
         identity: Mutex::new(identity),
         memory: Mutex::new(memory),
         turn: Arc::default(),
@@ -154,7 +158,7 @@ fn identity_and_log(
     }
 }
 
-/// Returns the directory that holds the name of the data directory: that name must last too.
+/// Returns the parent directory, which must be synced for the data directory's name to last.
 fn above(path: &Path) -> PathBuf {
     match path.parent() {
         Some(parent) if parent != Path::new("") => parent.to_owned(),
@@ -162,13 +166,13 @@ fn above(path: &Path) -> PathBuf {
     }
 }
 
-pub(super) fn refused(error: impl std::error::Error) -> StartError {
+fn refused(error: impl std::error::Error) -> StartError {
     StartError(error.to_string())
 }
 
-/// Says what the disk said, and what usually helps.
+/// Describes an I/O error, with advice.
 #[expect(clippy::wildcard_enum_match_arm, reason = "what a system may say has no end")]
-pub(super) fn unusable(path: &Path, what: &str, error: &io::Error) -> StartError {
+fn unusable(path: &Path, what: &str, error: &io::Error) -> StartError {
     let advice = match error.kind() {
         io::ErrorKind::PermissionDenied => "give this user the right to write there",
         io::ErrorKind::ReadOnlyFilesystem => "mount the file system writable",
@@ -190,15 +194,18 @@ impl Directory {
         self.identity().member()
     }
 
-    /// Returns the claim that the node was taken with, if it was.
+    /// Returns the node's id, or 0 while it belongs to no cluster.
+    pub(super) fn node(&self) -> NodeId {
+        NodeId(self.node.load(Ordering::Acquire))
+    }
+
+    /// Returns the claim that the node holds, if any.
     pub(super) fn claimed(&self) -> Option<Claim> {
         self.identity().claimed().cloned()
     }
 
-    /// Takes a claim, durably.
-    ///
-    /// A node of no cluster has no peers, so what it may remember is of a cluster whose claim was
-    /// released: there the same ids were other nodes'.
+    /// Takes a claim, durably. Peers remembered under a released claim are forgotten first: their
+    /// ids now mean other nodes.
     pub(super) async fn claim(self: &Arc<Self>, claim: Claim) -> Result<Claimed, ClaimError> {
         let claiming = self.write(move |directory| {
             if directory.claimed().is_none() {
@@ -225,14 +232,12 @@ impl Directory {
         self.write(noting).await
     }
 
-    /// Returns the longest time for which a leader may still count on this node, whichever start of
-    /// it gave its support.
+    /// Returns the longest lease that a leader may hold from this or an earlier start.
     pub(super) fn lease(&self) -> Duration {
         self.identity().lease()
     }
 
-    /// Forgets the leases of earlier starts once they are over. A full disk is no obstacle: the old
-    /// file is whole, and the next start is guarded for longer.
+    /// Forgets earlier starts' leases once they have expired. A full disk only delays that.
     pub(super) async fn outlive_leases(self: &Arc<Self>) -> io::Result<()> {
         tokio::time::sleep(self.lease()).await;
         let forgetting = self.write(|directory| {
@@ -242,12 +247,20 @@ impl Directory {
         forgetting.await.or_else(unless_passing)
     }
 
-    /// Returns the log.
     pub(super) fn wal(&self) -> &Wal {
         &self.wal
     }
 
-    /// Says who this node is.
+    /// Returns whether any replica here has voted or holds any log.
+    pub(super) fn has_raft_state(&self) -> bool {
+        let wal = self.wal();
+        wal.groups().into_iter().any(|group| {
+            let state = wal.group(group).state();
+            state.vote.is_some() || state.last.is_some()
+        })
+    }
+
+    /// Returns this node's part of a handshake.
     pub(super) fn present(&self) -> PeerInfo {
         let identity = self.identity();
         PeerInfo {
@@ -260,11 +273,11 @@ impl Directory {
             peer: self.peer.clone(),
             http: self.http.clone(),
             zone: self.zone.clone(),
-            build: facts::BUILD.to_owned(),
+            build: BUILD.to_owned(),
         }
     }
 
-    /// Judges a peer and, if it passes, remembers it.
+    /// Checks a peer's handshake, and remembers the peer if it passes.
     pub(super) fn accept(&self, presented: &PeerInfo) -> Result<(), Refusal> {
         let mut memory = self.memory();
         memory.judge(presented)?;
@@ -305,13 +318,11 @@ impl Directory {
         self.memory().forget(has_left);
     }
 
-    /// Saves what changed of the memory, each second, until that fails.
-    ///
-    /// A full disk is no such failure: the old file is whole, and a node that takes no writes for
-    /// want of room must still read, vote and hand over.
+    /// Saves the memory of peers each second, until that fails. A full disk is no failure: the old
+    /// file is intact, and the node must still read, vote and hand over.
     pub(super) async fn keep_memory(self: &Arc<Self>) -> io::Error {
         loop {
-            // Whoever else fills the disk does not say so.
+            // Other processes may fill the disk.
             self.wal.measure();
             tokio::time::sleep(MEMORY_SAVE_INTERVAL).await;
             if let Err(error) = self.save_memory().await.or_else(unless_passing) {
@@ -334,7 +345,8 @@ impl Directory {
         saved
     }
 
-    /// Keeps so much room for the next start. Returns whether there was enough; if not, what was kept stays.
+    /// Reserves `bytes` for the next start. Returns `false`, and keeps the old reserve, if it
+    /// cannot.
     pub(super) async fn reserve(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
         let reserving = self.write(move |directory| {
             let path = directory.path.join(RESERVE);
@@ -353,8 +365,7 @@ impl Directory {
         }
     }
 
-    /// Does work that waits for the disk where that holds up no request: after all such work that was asked
-    /// for before, and to its end, also if whoever asks goes meanwhile.
+    /// Runs disk I/O off the runtime, in order, and to completion even if the caller is cancelled.
     pub(super) async fn write<T, E, F>(self: &Arc<Self>, work: F) -> Result<T, E>
     where
         F: FnOnce(&Self) -> Result<T, E> + Send + 'static,
@@ -371,19 +382,20 @@ impl Directory {
         self.disk.thread().run(working).await
     }
 
-    /// Returns the disk, and the directory on it.
     pub(super) fn place(&self) -> (&dyn Disk, &Path) {
         (&*self.disk, &self.path)
     }
 
-    /// Changes the identity, which shows once it is durable.
+    /// Changes the identity. The change becomes visible once it is durable.
     fn change_identity<T, E>(
         &self,
         change: impl FnOnce(&mut Identity) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut identity = self.identity().clone();
         let changed = change(&mut identity)?;
-        *self.identity() = identity;
+        let mut current = self.identity();
+        self.node.store(node_id(&identity), Ordering::Release);
+        *current = identity;
         Ok(changed)
     }
 
@@ -396,7 +408,11 @@ impl Directory {
     }
 }
 
-/// Passes over an error that says nothing of what is on the disk.
+fn node_id(identity: &Identity) -> u32 {
+    identity.member().map_or(0, |member| member.node.0)
+}
+
+/// Ignores a transient error, which has changed nothing on disk.
 fn unless_passing(error: io::Error) -> io::Result<()> {
     if is_passing(&error) { Ok(()) } else { Err(error) }
 }

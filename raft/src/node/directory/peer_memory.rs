@@ -1,8 +1,5 @@
-//! What this node remembers of its peers, so that none of them votes from a directory that is not
-//! what it was (D8).
-//!
-//! A peer's directory is remembered by its id, the last (boot, nonce) pair seen of it, and the
-//! highest durable sequence that its log is known to have had. Each of these shows a different
+//! What this node remembers of its peers, so that none votes after losing data (D8): the directory
+//! id, the last (boot, nonce) pair, and the highest durable log sequence. Each detects another
 //! loss:
 //!
 //! | what happened                        | what shows it                                       |
@@ -12,11 +9,10 @@
 //! | a copy of it was started elsewhere   | its list has another nonce for the pair's boot      |
 //! | its log was deleted, or lost its end | its start found less than the sequence              |
 //!
-//! The sequence is compared when a *new* start of the directory presents itself, with what that
-//! start found. Within one start reports may overtake each other, and the highest counts.
+//! The sequence is compared only for a *new* start: within one, reports may overtake each other.
 //!
 //! Best effort: what nobody remembered yet is not detected. The file `memory`, in a
-//! [`crate::node::record`]: `count u16 | (node u32 | directory u128 | boot u64 | nonce u64 | sequence
+//! [`super::record`]: `count u16 | (node u32 | directory u128 | boot u64 | nonce u64 | sequence
 //! u64) ...`.
 
 use std::collections::BTreeMap;
@@ -25,9 +21,9 @@ use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::record::{Record, RecordError};
 use crate::disk::Disk;
 use crate::mutant::Mutant;
-use crate::node::record::{Record, RecordError};
 use crate::transport::boots::{Found, Start};
 use crate::transport::exchange::Exchange;
 use crate::transport::handshake::PeerInfo;
@@ -39,8 +35,7 @@ const RECORD: Record = Record { name: "memory", magic: *b"stdf-mem", version: 1 
 const ADVICE: &str =
     "move it away to go on without a memory of the peers, while all of them are up and healthy";
 
-/// What is remembered as the durable sequence of a log that is known to have lost entries: more than
-/// any log has.
+/// The sequence recorded for a log that has lost entries: higher than any real one.
 const CONDEMNED: Sequence = Sequence(u64::MAX);
 
 /// What this node remembers of its peers.
@@ -123,7 +118,7 @@ impl PeerMemory {
         std::mem::take(&mut self.changed).then(|| encode(&self.peers))
     }
 
-    /// Forgets all nodes: those of a cluster that was never founded.
+    /// Forgets all nodes, after an abandoned bootstrap.
     pub fn forget_all(&mut self) {
         self.changed |= !self.peers.is_empty();
         self.peers.clear();

@@ -21,10 +21,10 @@ const BYTES_MAX: u64 = 1 << 20;
 
 /// Which file it is, and what its bytes mean.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Record {
-    pub(super) name: &'static str,
-    pub(super) magic: [u8; 8],
-    pub(super) version: u16,
+pub(crate) struct Record {
+    pub(crate) name: &'static str,
+    pub(crate) magic: [u8; 8],
+    pub(crate) version: u16,
 }
 
 /// Why a file could not be read.
@@ -92,7 +92,7 @@ pub enum RecordError {
 
 impl Record {
     /// Reads the body; `None` if there is no such file.
-    pub(super) fn read(
+    pub(crate) fn read(
         self,
         disk: &dyn Disk,
         directory: &Path,
@@ -103,7 +103,7 @@ impl Record {
     }
 
     /// Reads the body of a file that may be of any version since `oldest`, and says of which.
-    pub(super) fn read_since(
+    pub(crate) fn read_since(
         self,
         oldest: u16,
         disk: &dyn Disk,
@@ -131,7 +131,7 @@ impl Record {
     /// Replaces the file. Once this returns the new bytes are durable. An error that passes
     /// ([`crate::disk::is_passing`]) has changed nothing; after any other either may be there, so the
     /// node must stop.
-    pub(super) fn replace(self, disk: &dyn Disk, directory: &Path, body: &[u8]) -> io::Result<()> {
+    pub(crate) fn replace(self, disk: &dyn Disk, directory: &Path, body: &[u8]) -> io::Result<()> {
         let path = directory.join(self.name);
         let new = directory.join(format!("{}.new", self.name));
         match disk.remove_file(&new) {

@@ -1,18 +1,15 @@
-//! Nodes that do not run: what their data directories hold, read without changing anything there.
-//!
-//! It is how keys are had from a cluster that has lost its majority for good. Nobody can say what its other
-//! nodes knew, so what comes is as certain as its replica was: up to the last entry that it knew to be
-//! committed.
+//! Read-only access to the data directory of a stopped node, to recover keys after quorum is lost
+//! for good. A replica is reliable only up to the last entry that it knew to be committed.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::StartError;
-use super::directory::{refused, unusable};
 use super::identity::{self, Opened};
+use super::{refused, unusable};
 use crate::disk::{Disk, DiskFile, ProtectedDisk};
+use crate::node::StartError;
 use crate::shard::snapshots::Stored;
 use crate::snapshot::SledSnapshots;
 use crate::transport::handshake::Member;
@@ -72,13 +69,12 @@ impl StoppedNode {
         self.member
     }
 
-    /// Returns its directory.
+    /// Returns its data directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Reads the replica of a group, with the entries that are not known to be committed if `all` are
-    /// wanted. `None`: no snapshot of it can be read.
+    /// Reads a replica, with uncommitted entries if `all`. `None`: no snapshot of it is readable.
     pub fn read(&self, group: GroupId, all: bool) -> Result<Option<Stored>, StartError> {
         Stored::read(&self.snapshots, &self.log, group, all).map_err(refused)
     }

@@ -1,4 +1,5 @@
 //! The change feed: watches over all shards that can be resumed at any node (decision 42).
+//! [`Feed`] owns the mirrors that watches share; [`Node::watch`] opens one.
 //!
 //! ```text
 //!   watch --+-- shard 1: the history of the replica here
@@ -15,27 +16,50 @@
 //! 5. Watches read in rounds, which get longer the more watches there are: their wake-ups have a bounded rate,
 //!    however many entries are applied.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use futures_util::future::{select_all, try_join_all};
+use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
+use self::remote::Mirror;
+use super::Node;
 use super::api::Refusal;
-use super::{Inner, Node};
+use super::context::Context;
+use super::replicas::Replicas;
 use crate::data::access::{Denied, Need, Permission};
 use crate::data::keyspace::event::Event;
 use crate::limits;
 use crate::shard::history::{Cursor, History, Page};
 use crate::types::{ClusterId, ShardId};
 
-mod mirror;
-mod position;
 mod remote;
 
-use mirror::Mirror;
-pub(super) use mirror::Mirrors;
+/// What the watches of a node share.
+pub(super) struct Feed {
+    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
+    mirrors: Mutex<BTreeMap<ShardId, Weak<Mirror>>>,
+    backfills: Semaphore,
+    /// Each watch holds a clone, so that they can be counted.
+    watches: Arc<()>,
+}
+
+impl Feed {
+    pub(super) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>) -> Self {
+        Self {
+            ctx,
+            replicas,
+            mirrors: Mutex::default(),
+            backfills: Semaphore::new(limits::WATCH_BACKFILLS_MAX),
+            watches: Arc::default(),
+        }
+    }
+}
 
 /// What a watch yields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +89,7 @@ pub struct Stalled(pub ShardId);
 /// Follows the changes of keys with a prefix.
 #[derive(Debug)]
 pub struct Watch {
-    inner: Arc<Inner>,
+    feed: Arc<Feed>,
     cluster: ClusterId,
     prefix: Bytes,
     /// The node, acting for the client. `None`: the node watches for itself.
@@ -101,8 +125,8 @@ impl Node {
         deadline: Instant,
     ) -> Result<Watch, WatchError> {
         self.permit_watch(&prefix).map_err(Refusal::from)?;
-        let shards = self.inner.data_shards()?;
-        let mut watch = Watch::open(&self.inner, &shards, prefix, deadline).await?;
+        let shards = self.inner.replicas.data_shards()?;
+        let mut watch = Watch::open(&self.inner.feed, &shards, prefix, deadline).await?;
         if let Some(after) = after {
             watch.rewind(after).ok_or(WatchError::BadPosition)?;
         }
@@ -117,35 +141,26 @@ impl Node {
 impl Watch {
     /// Watches these shards, of which there is at least one, from now on.
     pub(super) async fn open(
-        inner: &Arc<Inner>,
+        feed: &Arc<Feed>,
         shards: &[ShardId],
         prefix: Bytes,
         deadline: Instant,
     ) -> Result<Self, Refusal> {
-        let cluster = inner.directory.member().ok_or(Refusal::NoCluster)?.cluster;
+        let cluster = feed.ctx.directory.member().ok_or(Refusal::NoCluster)?.cluster;
         let follow = |shard| async move {
-            let cursor = inner.feed_head(shard, deadline).await?;
+            let cursor = feed.head(shard, deadline).await?;
             Ok::<_, Refusal>(Followed { shard, cursor, is_read: false, mirror: None })
         };
         let shards = try_join_all(shards.iter().copied().map(follow)).await?;
-        let watches = Arc::clone(&inner.mirrors.watches);
-        let (inner, page, next_round) = (Arc::clone(inner), Page::default(), Instant::now());
-        Ok(Self {
-            inner,
-            cluster,
-            prefix,
-            client: None,
-            shards,
-            current: 0,
-            page,
-            next_round,
-            watches,
-        })
+        let watches = Arc::clone(&feed.watches);
+        let (feed, page, next_round) = (Arc::clone(feed), Page::default(), Instant::now());
+        let (client, current) = (None, 0);
+        Ok(Self { feed, cluster, prefix, client, shards, current, page, next_round, watches })
     }
 
     /// Moves a new watch back to a position. One from the future would skip events, and is refused.
     fn rewind(&mut self, position: &str) -> Option<()> {
-        let cursors = position::parse(self.cluster, position)?;
+        let cursors = parse_position(self.cluster, position)?;
         let cursors = (cursors.len() == self.shards.len()).then_some(cursors)?;
         for (followed, cursor) in self.shards.iter_mut().zip(cursors) {
             followed.cursor = (cursor <= followed.cursor).then_some(cursor)?;
@@ -160,7 +175,7 @@ impl Watch {
 
     /// Returns the position right after the last item.
     pub fn position(&self) -> String {
-        position::format(self.cluster, self.shards.iter().map(|followed| followed.cursor))
+        format_position(self.cluster, self.shards.iter().map(|followed| followed.cursor))
     }
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
@@ -208,7 +223,7 @@ impl Watch {
         let mut idle = Vec::new();
         for step in 1..=self.shards.len() {
             let at = (self.current + step) % self.shards.len();
-            let history = self.shards[at].history(&self.inner)?;
+            let history = self.shards[at].history(&self.feed)?;
             let Followed { shard, cursor, is_read, .. } = self.shards[at];
             if is_read || history.end() <= cursor {
                 idle.push((history, cursor));
@@ -216,7 +231,7 @@ impl Watch {
             }
             let mut page = history.read(cursor, &self.prefix);
             if cursor < page.start {
-                let older = self.inner.backfill(shard, cursor, &self.prefix).await;
+                let older = self.feed.backfill(shard, cursor, &self.prefix).await;
                 page = older.filter(|older| older.start < page.start).unwrap_or(page);
             }
             self.shards[at].is_read = history.end() <= page.end;
@@ -243,20 +258,77 @@ impl Watch {
 
 impl Followed {
     /// Returns the history to read now: replicas come, go and fall behind.
-    fn history(&mut self, inner: &Arc<Inner>) -> Result<Arc<History>, Stalled> {
-        if let Some(history) = inner.shard(self.shard).and_then(|here| here.history()) {
+    fn history(&mut self, feed: &Arc<Feed>) -> Result<Arc<History>, Stalled> {
+        if let Some(history) = feed.replicas.get(self.shard).and_then(|here| here.history()) {
             self.mirror = None;
             return Ok(history);
         }
-        let mirror = self.mirror.get_or_insert_with(|| inner.mirror(self.shard, self.cursor));
+        let mirror = self.mirror.get_or_insert_with(|| feed.mirror(self.shard, self.cursor));
         mirror.history().ok_or(Stalled(self.shard))
     }
 }
 
-impl Inner {
-    /// Returns each shard's part of [`limits::HISTORY_BYTES_MAX`].
-    pub(super) fn history_bytes_max(&self) -> usize {
-        let data_shards = self.table().meta().shards().len().saturating_sub(1);
-        limits::HISTORY_BYTES_MAX / data_shards.max(1)
+impl fmt::Debug for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Feed({})", self.ctx.me())
+    }
+}
+
+/// Writes a cursor for each shard and a checksum that covers the cluster id, all in hexadecimal:
+/// `index[.offset]- ... checksum`, such as `1f-2a.3-9-5c0e11d7`.
+fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = Cursor>) -> String {
+    let mut text = String::new();
+    for Cursor { index, offset } in cursors {
+        let written = match offset {
+            0 => write!(text, "{index:x}-"),
+            _ => write!(text, "{index:x}.{offset:x}-"),
+        };
+        written.expect("a string grows");
+    }
+    let mut checksum = crc32fast::Hasher::new();
+    checksum.update(&cluster.0.to_be_bytes());
+    checksum.update(text.as_bytes());
+    format!("{text}{:08x}", checksum.finalize())
+}
+
+/// Accepts exactly what [`format_position()`] returns for this cluster.
+fn parse_position(cluster: ClusterId, text: &str) -> Option<Vec<Cursor>> {
+    let cursor = |text: &str| {
+        let (index, offset) = text.split_once('.').unwrap_or((text, "0"));
+        let index = u64::from_str_radix(index, 16).ok()?;
+        Some(Cursor { index, offset: u32::from_str_radix(offset, 16).ok()? })
+    };
+    let (cursors, _checksum) = text.rsplit_once('-')?;
+    let cursors: Vec<_> = cursors.split('-').map(cursor).collect::<Option<_>>()?;
+    (format_position(cluster, cursors.iter().copied()) == text).then_some(cursors)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn watch_position_is_refused_when_damaged_or_foreign() {
+        let mut random = StdRng::seed_from_u64(1);
+        for shards in (1..5).cycle().take(2_000) {
+            let cursor = |_| Cursor { index: random.random(), offset: random.random_range(0..3) };
+            let cursors: Vec<_> = (0..shards).map(cursor).collect();
+            let text = format_position(ClusterId(7), cursors.iter().copied());
+            assert_eq!(parse_position(ClusterId(7), &text), Some(cursors));
+            assert_eq!(parse_position(ClusterId(8), &text), None);
+            let (at, mut damaged) = (random.random_range(0..text.len()), text.clone());
+            assert_eq!(parse_position(ClusterId(7), &text[..at]), None);
+            let other = ["", "-", ".", "+", "0", "ff", "\u{e9}"].choose(&mut random).unwrap();
+            damaged.replace_range(at..=at, other);
+            assert_eq!(
+                parse_position(ClusterId(7), &damaged).is_some(),
+                damaged == text,
+                "{damaged}"
+            );
+        }
     }
 }

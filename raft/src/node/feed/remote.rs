@@ -1,4 +1,4 @@
-//! Reading the history of a replica at another node.
+//! Reading the history of a replica at another node. A [`Mirror`] copies it for all local watches.
 //!
 //! ```text
 //!   request   0                        where does the shard's log end?    an empty page there
@@ -7,18 +7,40 @@
 //!
 //! A node of an earlier release refuses the frame, and the next replica is asked.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
 use bytes::{Buf, BufMut, Bytes};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::Feed;
 use crate::limits;
-use crate::node::Inner;
 use crate::node::api::Refusal;
-use crate::node::serve_local::elapsed_ms;
+use crate::node::elapsed_ms;
+use crate::runtime;
 use crate::shard::Shard;
-use crate::shard::history::{Cursor, Page};
+use crate::shard::history::{Cursor, History, Page};
 use crate::transport::frame::{Kind, Reason, Refused};
 use crate::transport::wire::{Malformed, end};
 use crate::types::{NodeId, Release, ShardId};
+
+#[derive(Debug)]
+pub(super) struct Mirror {
+    history: Arc<History>,
+    /// When a replica last answered.
+    updated: Mutex<Instant>,
+}
+
+impl Mirror {
+    /// Returns the copy, unless no replica has answered for too long.
+    pub(super) fn history(&self) -> Option<Arc<History>> {
+        let is_fresh = self.updated().elapsed() <= limits::WATCH_STALENESS_MAX;
+        is_fresh.then(|| Arc::clone(&self.history))
+    }
+
+    fn updated(&self) -> MutexGuard<'_, Instant> {
+        self.updated.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Request {
@@ -49,17 +71,54 @@ impl Request {
     }
 }
 
-impl Inner {
-    /// Returns the cursor after all that the shard has committed, linearizably.
-    pub(super) async fn feed_head(
+impl Feed {
+    /// Returns the mirror of a shard. A new one begins at `start`.
+    pub(super) fn mirror(self: &Arc<Self>, shard: ShardId, start: Cursor) -> Arc<Mirror> {
+        let mut mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
+            return mirror;
+        }
+        let history = Arc::new(History::new(start, self.ctx.table().history_bytes_max()));
+        let mirror = Arc::new(Mirror { history, updated: Mutex::new(Instant::now()) });
+        mirrors.insert(shard, Arc::downgrade(&mirror));
+        self.ctx
+            .tasks
+            .add(runtime::spawn(Arc::clone(self).update_mirror(shard, Arc::downgrade(&mirror))));
+        mirror
+    }
+
+    async fn update_mirror(self: Arc<Self>, shard: ShardId, mirror: Weak<Mirror>) {
+        while let Some(mirror) = mirror.upgrade() {
+            let page = self.fetch_page(shard, mirror.history.end(), &Bytes::new()).await;
+            let Some(page) = page else {
+                sleep(limits::WATCH_RETRY_INTERVAL).await;
+                continue;
+            };
+            *mirror.updated() = Instant::now();
+            mirror.history.extend(&page);
+            if !page.is_full() {
+                sleep(limits::WATCH_WAKE_INTERVAL_MIN).await;
+            }
+        }
+    }
+
+    /// Fetches events that are too old for this node, for one watch.
+    pub(super) async fn backfill(
         &self,
         shard: ShardId,
-        deadline: Instant,
-    ) -> Result<Cursor, Refusal> {
+        from: Cursor,
+        prefix: &Bytes,
+    ) -> Option<Page> {
+        let _permit = self.backfills.acquire().await.expect("it is never closed");
+        self.fetch_page(shard, from, prefix).await
+    }
+
+    /// Returns the cursor after all that the shard has committed, linearizably.
+    pub(super) async fn head(&self, shard: ShardId, deadline: Instant) -> Result<Cursor, Refusal> {
         let started = Instant::now();
         let attempts = async {
-            while !self.is_stopping() {
-                if let Some(here) = self.shard(shard)
+            while !self.ctx.tasks.is_stopping() {
+                if let Some(here) = self.replicas.get(shard)
                     && let Some(index) = here.confirmed_index().await
                 {
                     return Ok(Cursor::after_entry(index));
@@ -71,10 +130,12 @@ impl Inner {
                 }
                 sleep(limits::WATCH_RETRY_INTERVAL).await;
             }
-            Err(Refusal::Stopping { node: self.me() })
+            Err(Refusal::Stopping { node: self.ctx.me() })
         };
         timeout_at(deadline, attempts).await.unwrap_or_else(|_elapsed| {
-            if self.shard(shard).is_none() && self.table().meta().release() < Release::OPERATIONS {
+            if self.replicas.get(shard).is_none()
+                && self.ctx.table().meta().release() < Release::OPERATIONS
+            {
                 return Err(Refusal::OldRelease);
             }
             Err(Refusal::NoLeader { shard, waited_ms: elapsed_ms(started) })
@@ -101,14 +162,15 @@ impl Inner {
 
     /// Returns the other nodes with a replica, the one that was heard from last first.
     fn history_sources(&self, shard: ShardId) -> Vec<NodeId> {
-        let mut nodes = self.others(&self.table().meta().replicas(shard));
-        let silence_ms = |node| self.transport().peer(node)?.heard_ms_ago();
+        let mut nodes = self.ctx.other_nodes(&self.ctx.table().meta().replicas(shard));
+        let silence_ms = |node| self.ctx.transport().peer(node)?.heard_ms_ago();
         nodes.sort_by_cached_key(|node| silence_ms(*node).unwrap_or(u64::MAX));
         nodes
     }
 
     async fn ask_history(&self, node: NodeId, shard: ShardId, request: &Request) -> Option<Page> {
-        let (peer, group) = (self.transport().peer(node)?, self.table().record(shard)?.group);
+        let (peer, group) =
+            (self.ctx.transport().peer(node)?, self.ctx.table().record(shard)?.group);
         let answer = async {
             let waiting = peer.request(Kind::History, group, request.encode())?;
             let body = timeout(limits::HISTORY_ANSWER_TIMEOUT, waiting).await??;
@@ -121,13 +183,13 @@ impl Inner {
     }
 
     /// Answers another node from the replica here.
-    pub(in crate::node) async fn history_for_peer(
+    pub(in crate::node) async fn handle_history(
         &self,
         replica: Shard,
         body: Bytes,
     ) -> Result<Bytes, Refused> {
         let not_now = |why| Refused::new(Reason::NotNow, why);
-        if self.is_stopping() {
+        if self.ctx.tasks.is_stopping() {
             return Err(not_now("this node is stopping"));
         }
         let page = match Request::decode(body)? {

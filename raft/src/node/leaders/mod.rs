@@ -1,27 +1,19 @@
-//! Who leads what: leaders are spread over the nodes, and go elsewhere before a node goes.
+//! Leadership: spreads leaders over the nodes, and moves them off a node before it stops.
+//! [`Leaders`] owns the peers' eligibility to lead and the recent transfers.
 //!
 //! ```text
-//!   each second   look ----> policy::next ------> Shard::transfer_to --> moves, told to the peers
-//!   stop, disk full -------> policy::successor -> Shard::hand_to, for every shard led here
-//!   an operator -----------> transfer::.. ------> Shard::transfer_to, at the leader's node
-//!   a connection broke ----> Shard::leader_lost, where that node leads
+//!   each second, balance ---> policy::next ------> Shard::transfer_to
+//!   stop, disk full --------> policy::successor -> Shard::hand_to, for every shard led here
+//!   an operator ------------> transfer ----------> Shard::transfer_to, at the leader's node
+//!   a connection broke -----> Shard::leader_lost, where that node leads
 //! ```
 //!
-//! No node is in charge of this: a leader looks after its own shard, by the order of preference in
-//! the cluster's map and by what it sees of the other nodes. What it must know of the past of the
-//! shard, and of the intentions of its peers, comes with the exchange of each second: see [`RecentTransfers`].
+//! There is no coordinator: each leader decides for its own shard, by the preference order in the
+//! map. A stopping node tells all peers at once, and is not preferred until it is stable again.
 //!
-//! A node that is about to stop says so at once, to all: from then on nobody prefers it, and by the
-//! time it is back it has been away, so nobody prefers it before it has been stable again.
-//!
-//! # Recent transfers
-//!
-//! The transfers of the last minutes, as all nodes know them.
-//!
-//! Whoever leads a shard next must know how often it has moved, and whether an operator put it
-//! where it is; and the next leader may be a node that has only just started. So what a node knows
-//! of transfers it tells its peers, at once and then each second, and what they tell it joins its
-//! own. Ages are told rather than times, because clocks differ.
+//! The next leader must know how often its shard has moved and whether an operator placed it, even
+//! if its node has just started. So nodes gossip [`RecentTransfers`], with ages because clocks
+//! differ.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,7 +24,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::policy::{Led, NodeView, ShardView, Transfer, View};
-use super::Inner;
+use super::context::Context;
+use super::replicas::Replicas;
 use crate::command::meta::ShardRecord;
 use crate::limits;
 use crate::shard::Shard;
@@ -49,14 +42,15 @@ mod tests;
 
 /// How long a transfer that nobody waits for may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time until what could not be given away is tried again.
+/// Pause before a failed handover is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a node remembers of leaders.
-#[derive(Debug, Default)]
+/// Decides which shards this node should lead, and moves leadership.
 pub(super) struct Leaders {
+    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
     known: Mutex<Known>,
-    /// Told when a write was refused because the disk is full.
+    /// Notified when a write is refused because the disk is full.
     full: Notify,
 }
 
@@ -68,13 +62,28 @@ struct Known {
     since: BTreeMap<GroupId, (Term, Instant)>,
 }
 
+impl Known {
+    /// Returns for how long this node has led a group in `term`.
+    fn led_for(&mut self, group: GroupId, term: Term, now: Instant) -> Duration {
+        let since = self.since.entry(group).or_insert((term, now));
+        if since.0 != term {
+            *since = (term, now);
+        }
+        now.duration_since(since.1)
+    }
+}
+
 impl Leaders {
-    /// Has leaders go at once: the disk of this node has no room for what they are asked to write.
-    pub(super) fn give_way(&self) {
+    pub(super) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>) -> Self {
+        Self { ctx, replicas, known: Mutex::default(), full: Notify::new() }
+    }
+
+    /// Triggers an immediate handover, because the disk is full.
+    pub(super) fn notify_disk_full(&self) {
         self.full.notify_one();
     }
 
-    /// Takes what a peer tells.
+    /// Records a peer's eligibility and the transfers that it knows of.
     pub(super) fn hear(&self, node: NodeId, standing: Eligibility, moves: &[LeaderTransfer]) {
         let mut known = self.known();
         known.standing.insert(node, standing);
@@ -94,41 +103,32 @@ impl Leaders {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl Known {
-    /// Returns for how long this node has led a group in `term`.
-    fn led_for(&mut self, group: GroupId, term: Term, now: Instant) -> Duration {
-        let since = self.since.entry(group).or_insert((term, now));
-        if since.0 != term {
-            *since = (term, now);
-        }
-        now.duration_since(since.1)
-    }
-}
-
-impl Inner {
     /// Whether this node can be asked to lead.
-    pub(super) fn standing(&self) -> Eligibility {
-        if self.is_stopping() || self.is_drained() {
+    pub(super) fn eligibility(&self) -> Eligibility {
+        if self.ctx.tasks.is_stopping() || self.is_drained() {
             return Eligibility::Draining;
         }
-        if self.directory.wal().is_disk_full() { Eligibility::DiskFull } else { Eligibility::Ready }
+        if self.ctx.directory.wal().is_disk_full() {
+            Eligibility::DiskFull
+        } else {
+            Eligibility::Ready
+        }
     }
 
     /// Whether an operator wants this node to lead nothing, or to leave.
     fn is_drained(&self) -> bool {
-        let phase = self.table().meta().nodes().get(&self.me()).map(|node| node.phase);
+        let phase = self.ctx.table().meta().nodes().get(&self.ctx.me()).map(|node| node.phase);
         matches!(phase, Some(NodePhase::Draining | NodePhase::Leaving { .. }))
     }
 
-    /// Keeps the shards that are led here where they should be led, for ever.
-    pub(super) async fn keep_leaders(self: Arc<Self>) {
+    /// Moves the shards led here to their preferred leaders, until the node stops.
+    pub(super) async fn balance(&self) {
         loop {
-            drop(timeout(limits::LEADER_LOOK_INTERVAL, self.leaders.full.notified()).await);
-            // Whoever stops it has it give all away.
-            if self.standing() != Eligibility::Ready && !self.is_stopping() {
-                self.give_away(Instant::now() + limits::LEADER_LOOK_INTERVAL).await;
+            drop(timeout(limits::LEADER_LOOK_INTERVAL, self.full.notified()).await);
+            // A stopping node hands over in `Node::hand_over`.
+            if self.eligibility() != Eligibility::Ready && !self.ctx.tasks.is_stopping() {
+                self.hand_over_all(Instant::now() + limits::LEADER_LOOK_INTERVAL).await;
                 // Where all disks are full each refused write asks for this again.
                 sleep(RETRY_INTERVAL).await;
             }
@@ -140,9 +140,8 @@ impl Inner {
         }
     }
 
-    /// Has other nodes lead what is led here, as far as they can and by `deadline` at the latest.
-    /// Returns whether nothing is led here any more.
-    pub(super) async fn give_away(&self, deadline: Instant) -> bool {
+    /// Hands over all shards led here, until `deadline`. Returns whether none is left.
+    pub(super) async fn hand_over_all(&self, deadline: Instant) -> bool {
         loop {
             let mut given = BTreeMap::new();
             let mut attempts = Vec::new();
@@ -150,7 +149,7 @@ impl Inner {
             for shard in view.shards.iter().filter(|shard| shard.led.is_some()) {
                 let Some(to) = policy::successor(&view, shard, &given) else { continue };
                 given.insert(shard.shard, to);
-                attempts.extend(self.shard(shard.shard).map(|shard| (shard, to)));
+                attempts.extend(self.replicas.get(shard.shard).map(|shard| (shard, to)));
             }
             if attempts.is_empty() {
                 return view.shards.iter().all(|shard| shard.led.is_none());
@@ -158,9 +157,9 @@ impl Inner {
             let round = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
             join_all(attempts.iter().map(|(shard, to)| give(shard, *to, round))).await;
             if deadline <= Instant::now() {
-                return self.shards().iter().all(|shard| !shard.leads());
+                return self.replicas.all().iter().all(|shard| !shard.leads());
             }
-            if self.shards().iter().any(Shard::leads) {
+            if self.replicas.all().iter().any(Shard::leads) {
                 sleep(RETRY_INTERVAL).await;
             }
         }
@@ -168,7 +167,7 @@ impl Inner {
 
     /// Notes that the process of a peer seems to be gone.
     pub(super) fn peer_lost(&self, node: NodeId) {
-        for shard in self.shards() {
+        for shard in self.replicas.all() {
             if shard.leadership().leader.is_some_and(|leader| leader.node() == node) {
                 shard.leader_lost();
             }
@@ -176,7 +175,7 @@ impl Inner {
     }
 
     async fn follow_preference(&self, Transfer { shard, to }: Transfer) -> bool {
-        let Some(shard) = self.shard(shard) else { return false };
+        let Some(shard) = self.replicas.get(shard) else { return false };
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
         match self.transfer(&shard, to, TransferCause::Preference, deadline).await {
             Ok(()) => {
@@ -198,21 +197,21 @@ impl Inner {
         cause: TransferCause,
         deadline: Instant,
     ) -> Result<(), TransferFailure> {
-        if to == self.me() && shard.leads() {
+        if to == self.ctx.me() && shard.leads() {
             return Ok(());
         }
         let term = shard.leadership().term;
         let done = shard.transfer_to(to, deadline).await;
         if matches!(done, Ok(()) | Err(TransferFailure::TimedOut { .. })) {
-            self.leaders.known().moves.note((shard.group(), to), term, cause, Instant::now());
-            self.transport().tell_all();
+            self.known().moves.note((shard.group(), to), term, cause, Instant::now());
+            self.ctx.transport().tell_all();
         }
         done
     }
 
     /// Returns the groups and the nodes of their replicas, in the order in which they should lead.
     fn preferences(&self) -> Vec<(GroupId, Vec<NodeId>)> {
-        let table = self.table();
+        let table = self.ctx.table();
         if table.is_known() {
             let nodes = |record: &ShardRecord| {
                 record.replicas.iter().map(|replica| replica.node()).collect()
@@ -221,7 +220,7 @@ impl Inner {
             return records.map(|record| (record.group, nodes(record))).collect();
         }
         // Before there is a map there is the meta shard, on the nodes that were claimed.
-        let Some(claim) = self.directory.claimed() else { return Vec::new() };
+        let Some(claim) = self.ctx.directory.claimed() else { return Vec::new() };
         let nodes = claim.nodes.iter().map(|(node, _)| *node).collect();
         vec![(GroupId::first(ShardId::META), nodes)]
     }
@@ -234,8 +233,8 @@ impl Inner {
     /// Returns what this node knows, for the policy.
     fn view(&self) -> View {
         let now = Instant::now();
-        let mut known = self.leaders.known();
-        let nodes = self.transport().peers().into_iter().filter_map(|peer| {
+        let mut known = self.known();
+        let nodes = self.ctx.transport().peers().into_iter().filter_map(|peer| {
             let standing = known.standing.get(&peer.node()).copied().unwrap_or_default();
             Some((peer.node(), NodeView { standing, connected_for: peer.connected_for()? }))
         });
@@ -243,7 +242,7 @@ impl Inner {
         let shards = self.preferences().into_iter();
         let shards =
             shards.map(|(group, preferred)| self.shard_view(&mut known, group, preferred, now));
-        View { me: self.me(), standing: self.standing(), nodes, shards: shards.collect() }
+        View { me: self.ctx.me(), standing: self.eligibility(), nodes, shards: shards.collect() }
     }
 
     fn shard_view(
@@ -253,7 +252,7 @@ impl Inner {
         preferred: Vec<NodeId>,
         now: Instant,
     ) -> ShardView {
-        let here = self.shard_of(group);
+        let here = self.replicas.of_group(group);
         let leadership = here.as_ref().map(Shard::leadership);
         let leader = leadership.as_ref().and_then(|it| it.leader).map(|leader| leader.node());
         let term = leadership.map(|it| it.term).unwrap_or_default();
@@ -316,7 +315,7 @@ impl RecentTransfers {
         self.add(LeaderTransfer { group, to, term: term.number, cause, age_ms: 0 }, now);
     }
 
-    /// Joins what a peer tells.
+    /// Merges a peer's list.
     fn hear(&mut self, told: &[LeaderTransfer], now: Instant) {
         for it in told {
             // A peer may remember what is older than this node's clock.
@@ -343,8 +342,7 @@ impl RecentTransfers {
         self.kept.iter().filter(recent).count()
     }
 
-    /// Returns whether the leader of `term`, on `leader`, is there because an operator asked for it,
-    /// not long ago. It holds until that leader goes: the next one's term is higher.
+    /// Whether an operator recently chose the leader of `term`. The choice ends with that term.
     fn is_chosen(&self, (group, leader): (GroupId, NodeId), term: Term, now: Instant) -> bool {
         self.kept.iter().any(|it| {
             it.told.cause == TransferCause::Operator

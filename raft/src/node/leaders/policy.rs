@@ -1,5 +1,4 @@
-//! Who should lead what: a view in, a decision out. It asks nobody, waits for nothing and reads no
-//! clock, so a test can put years of faults through it.
+//! The leader balancing policy: a pure function of a [`View`], so tests can run years of faults.
 //!
 //! ```text
 //!   nodes of the shard, in order of preference      n2        n3        n1
@@ -35,7 +34,6 @@ use crate::types::{NodeId, ShardId};
 /// What a node knows when it decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct View {
-    /// The node.
     pub(super) me: NodeId,
     /// Whether it can be asked to lead.
     pub(super) standing: Eligibility,
@@ -45,7 +43,6 @@ pub(super) struct View {
     pub(super) shards: Vec<ShardView>,
 }
 
-/// Another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeView {
     /// Whether it can be asked to lead.
@@ -54,10 +51,8 @@ pub(super) struct NodeView {
     pub(super) connected_for: Duration,
 }
 
-/// A shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ShardView {
-    /// Which one.
     pub(super) shard: ShardId,
     /// The nodes of its replicas, the one that should lead first.
     pub(super) preferred: Vec<NodeId>,
@@ -93,7 +88,6 @@ enum Presence {
     Away,
 }
 
-/// Have this node lead this shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Transfer {
     pub(super) shard: ShardId,
@@ -129,11 +123,8 @@ fn better_leader(view: &View, shard: &ShardView) -> Option<Transfer> {
     None
 }
 
-/// Returns who should lead a shard that this node gives away: of the nodes that can, the one that
-/// leads fewest shards; of several, the preferred one. A node that has only just come, or that
-/// lacks some of the log, is taken where there is no other.
-///
-/// `given` is where the shards that this node has just given away went: nobody leads them yet.
+/// Picks a successor: the eligible node that leads the fewest shards, then the preferred one. Nodes
+/// that lag or have just connected are a last resort. `given`: handovers that are under way.
 pub(super) fn successor(
     view: &View,
     shard: &ShardView,

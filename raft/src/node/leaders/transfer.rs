@@ -1,6 +1,6 @@
-//! An operator's wish: have that node lead this shard.
+//! Leadership transfers that an operator asks for.
 //!
-//! Any node takes the wish and passes it to the leader's node, once. The leader refuses what would
+//! Any node takes the request and forwards it to the leader's node, once. The leader refuses what would
 //! leave the shard without a leader for a while; a refusal changes nothing.
 //!
 //! ```text
@@ -15,8 +15,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::time::{Instant, timeout_at};
 
-use super::super::{Inner, Node};
+use super::Leaders;
 use crate::limits;
+use crate::node::{Node, elapsed_ms, join_ids};
 use crate::shard::leadership::TransferFailure;
 use crate::transport::exchange::{Eligibility, TransferCause};
 use crate::transport::frame::{Kind, Reason, Refused};
@@ -82,7 +83,7 @@ pub enum Refusal {
     #[error("its voters are being changed")]
     Joint,
     /// The node has no vote in the shard.
-    #[error("the node has no vote in it; those that have are {}", list(.voters))]
+    #[error("the node has no vote in it; those that have are {}", join_ids(.voters))]
     NotVoter {
         /// Those that have.
         voters: Vec<NodeId>,
@@ -110,7 +111,7 @@ pub enum Refusal {
     JustStarted,
 }
 
-/// What a node says of a wish that was passed to it.
+/// A node's answer to a forwarded transfer request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Verdict {
     /// The node leads.
@@ -123,26 +124,20 @@ pub(in crate::node) enum Verdict {
     TimedOut(Option<NodeId>),
 }
 
-fn list(nodes: &[NodeId]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
 impl Node {
-    /// Has `to` lead `shard`. Does nothing if it does already.
-    ///
-    /// The preference leaves it there for [`limits::OPERATOR_CHOICE_STANDS`], or until that leader
-    /// goes.
+    /// Makes `to` the leader of `shard`. Balancing leaves it there for
+    /// [`limits::OPERATOR_CHOICE_STANDS`], or until that leader's term ends.
     pub async fn transfer_leader(
         &self,
         shard: ShardId,
         to: NodeId,
         deadline: Instant,
     ) -> Result<(), TransferError> {
-        self.inner.transfer_leader(shard, to, deadline).await
+        self.inner.leaders.transfer_leader(shard, to, deadline).await
     }
 }
 
-impl Inner {
+impl Leaders {
     async fn transfer_leader(
         &self,
         shard: ShardId,
@@ -150,23 +145,23 @@ impl Inner {
         deadline: Instant,
     ) -> Result<(), TransferError> {
         let started = Instant::now();
-        self.directory.member().ok_or(TransferError::NoCluster)?;
+        self.ctx.directory.member().ok_or(TransferError::NoCluster)?;
         let (group, nodes) = self.preference(shard).ok_or(TransferError::NoShard { shard })?;
-        if to != self.me() && self.transport().peer(to).is_none() {
+        if to != self.ctx.me() && self.ctx.transport().peer(to).is_none() {
             return Err(TransferError::NoNode { node: to });
         }
         // Where there is no replica here, those who have one are asked in turn.
         let mut others = nodes.into_iter().cycle();
         loop {
-            let leader = match self.shard_of(group) {
+            let leader = match self.replicas.of_group(group) {
                 Some(shard) => shard.leadership().leader.map(|leader| leader.node()),
                 None => others.next(),
             };
             let verdict = match leader {
-                Some(leader) if leader == self.me() => {
+                Some(leader) if leader == self.ctx.me() => {
                     self.transfer_here(group, to, deadline).await
                 }
-                Some(leader) => self.transfer_there(leader, group, to, deadline).await,
+                Some(leader) => self.forward_transfer(leader, group, to, deadline).await,
                 None => Verdict::NotHere,
             };
             match verdict {
@@ -179,15 +174,15 @@ impl Inner {
             }
             let now = Instant::now();
             if deadline <= now {
-                let waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                let waited_ms = elapsed_ms(started);
                 return Err(TransferError::NoLeader { shard, waited_ms });
             }
             tokio::time::sleep_until(deadline.min(now + RETRY_INTERVAL)).await;
         }
     }
 
-    /// Serves a wish that a peer passed on: here or not at all.
-    pub(in crate::node) async fn transfer_for_peer(
+    /// Serves a forwarded transfer request, without forwarding it again.
+    pub(in crate::node) async fn handle_transfer(
         &self,
         group: GroupId,
         body: Bytes,
@@ -199,10 +194,10 @@ impl Inner {
     }
 
     async fn transfer_here(&self, group: GroupId, to: NodeId, deadline: Instant) -> Verdict {
-        let Some(shard) = self.shard_of(group).filter(crate::shard::Shard::leads) else {
+        let Some(shard) = self.replicas.of_group(group).filter(crate::shard::Shard::leads) else {
             return Verdict::NotHere;
         };
-        if let Some(refusal) = self.unfit(to) {
+        if let Some(refusal) = self.why_ineligible(to) {
             return Verdict::Refused(refusal);
         }
         match self.transfer(&shard, to, TransferCause::Operator, deadline).await {
@@ -220,7 +215,7 @@ impl Inner {
         }
     }
 
-    async fn transfer_there(
+    async fn forward_transfer(
         &self,
         leader: NodeId,
         group: GroupId,
@@ -228,11 +223,11 @@ impl Inner {
         deadline: Instant,
     ) -> Verdict {
         let left = deadline.saturating_duration_since(Instant::now());
-        let Some(peer) = self.transport().peer(leader) else { return Verdict::NotHere };
+        let Some(peer) = self.ctx.transport().peer(leader) else { return Verdict::NotHere };
         let asked = peer.request(Kind::Transfer, group, encode_request(to, left));
         let Ok(waiting) = asked else { return Verdict::NotHere };
         match timeout_at(deadline + GRACE, waiting).await {
-            // Asked twice it does no harm: who leads already stays.
+            // Retrying is safe: a transfer is idempotent.
             Ok(answer) => match answer.map(Verdict::decode) {
                 Ok(Ok(verdict)) => verdict,
                 Ok(Err(error)) => {
@@ -246,8 +241,8 @@ impl Inner {
     }
 
     /// Returns why a node cannot be asked to lead, as far as it can be seen from here.
-    fn unfit(&self, node: NodeId) -> Option<Refusal> {
-        if node == self.me() {
+    fn why_ineligible(&self, node: NodeId) -> Option<Refusal> {
+        if node == self.ctx.me() {
             return None;
         }
         let view = self.view();
@@ -256,7 +251,7 @@ impl Inner {
             Eligibility::Draining => Some(Refusal::Draining),
             Eligibility::DiskFull => Some(Refusal::DiskFull),
             // For so long after its start it must not campaign.
-            Eligibility::Ready => (seen.connected_for <= self.config.settings.election_max)
+            Eligibility::Ready => (seen.connected_for <= self.ctx.config.settings.election_max)
                 .then_some(Refusal::JustStarted),
         }
     }

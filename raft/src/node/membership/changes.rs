@@ -1,33 +1,27 @@
-//! What operators ask of the cluster: planned, checked, and then begun (invariant 9).
+//! Operators' requests to change the cluster: planned, checked, then begun (invariant 9).
 //!
 //! ```text
-//!   request --> newest map --> plan --+--> refused: a shard stands in its way
-//!                         |           +--> Begin, void unless the map is still the planned one
-//!                         +--> it is so already: nothing need begin
+//!   request --> newest map --> plan --+--> refused: unsafe for a shard
+//!                         |           +--> Begin, ignored if the map has changed since
+//!                         +--> already done or under way
 //! ```
 //!
-//! Every way in comes through here, so every one is checked. Once it has begun, an operation is the
-//! [`super::controller`]'s; whoever asked may go.
-//!
-//! # Asked again
-//!
-//! What is asked for a second time: it is so already, or on its way, and nothing need begin.
-//!
-//! So a request whose answer was lost, or whose operator went away, is simply made again: it finds the
-//! operation of the first time, and the history has it once.
+//! From then on [`super::controller`] drives the operation. Requests are idempotent: a repeated one
+//! finds the operation of the first.
 
 use tokio::time::{Instant, timeout_at};
 
-use super::api::RequestError;
-use super::placement::plan::{self, Plan};
+use super::Membership;
 use super::progress::Progress;
-use super::routing::RoutingTable;
 use super::upgrade::check_release;
-use super::{Inner, Node};
 use crate::command::membership::{Decision, Request};
 use crate::command::meta::{Addresses, MetaCommand};
 use crate::limits;
 use crate::net::Address;
+use crate::node::api::RequestError;
+use crate::node::context::RoutingTable;
+use crate::node::placement::plan::{self, Plan};
+use crate::node::{Node, join_ids};
 use crate::state::meta::{Meta, NodePhase, OperationRecord};
 use crate::transport::handshake::PeerInfo;
 use crate::transport::{AskError, CLIENT_PORT};
@@ -39,12 +33,12 @@ const TRIES_MAX: usize = 8;
 /// What an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeRequest {
-    /// Take the node in that is reached there.
+    /// Add the node at this address.
     Add {
         /// By its peers.
         peer: Address,
     },
-    /// Have the node that is reached there take the place of this one.
+    /// Replace a node by the one at this address.
     Replace {
         /// Who goes.
         node: NodeId,
@@ -56,12 +50,12 @@ pub enum ChangeRequest {
         /// Which one.
         node: NodeId,
     },
-    /// Have a node lead nothing and get no replicas.
+    /// Move leadership off a node, and give it no new replicas.
     Drain {
         /// Which one.
         node: NodeId,
     },
-    /// Take a drain back.
+    /// Undo a drain.
     Undrain {
         /// Which node.
         node: NodeId,
@@ -79,14 +73,14 @@ pub enum ChangeError {
     #[error("this node belongs to no cluster yet")]
     NoCluster,
     /// There is no such node.
-    #[error("there is no node {node}; the cluster has {}", list(.nodes))]
+    #[error("there is no node {node}; the cluster has {}", join_ids(.nodes))]
     NoNode {
         /// The number that was given.
         node: NodeId,
         /// Those that there are.
         nodes: Vec<NodeId>,
     },
-    /// It makes no sense as things are.
+    /// It conflicts with the cluster's state.
     #[error("{0}")]
     Conflict(String),
     /// It was asked for before, so there is nothing to begin.
@@ -116,10 +110,6 @@ pub enum ChangeError {
     Unknown(String),
 }
 
-fn list(nodes: &[NodeId]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
 fn unsafe_because(plan: &Plan) -> String {
     let Some(first) = plan.blocked.first() else { return "the plan is refused".into() };
     let more = match plan.blocked.len() - 1 {
@@ -130,7 +120,7 @@ fn unsafe_because(plan: &Plan) -> String {
     format!("shard {}{more}: {}", first.shard, first.why)
 }
 
-/// What is asked for is so already, or on its way.
+/// A request that is already done or under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Already {
     /// The version of the map by which it is so.
@@ -142,19 +132,19 @@ pub struct Already {
 }
 
 impl Node {
-    /// Says what would come of a request. `planned`: as in [`Node::begin`].
+    /// Plans a request without beginning it. `planned`: as in [`Node::begin`].
     pub async fn plan(
         &self,
         asked: &ChangeRequest,
         planned: Option<Epoch>,
         deadline: Instant,
     ) -> Result<Plan, ChangeError> {
-        let (_, plan) = self.inner.plan(asked, planned, deadline).await?;
+        let (_, plan) = self.inner.membership.plan(asked, planned, deadline).await?;
         Ok(plan)
     }
 
-    /// Begins what is asked for, if the plan for it stands. `by`: who asks, and why. `planned`: the
-    /// version of the map that the operator has seen a plan of; on any other nothing is begun.
+    /// Begins a request if its plan is safe. `by`: who asks, and why. `planned`: the version of the
+    /// map whose plan the operator saw; on any other version nothing begins.
     pub async fn begin(
         &self,
         asked: &ChangeRequest,
@@ -163,14 +153,14 @@ impl Node {
         deadline: Instant,
     ) -> Result<Progress, ChangeError> {
         for _ in 0..TRIES_MAX {
-            let (request, plan) = self.inner.plan(asked, planned, deadline).await?;
+            let (request, plan) = self.inner.membership.plan(asked, planned, deadline).await?;
             if !plan.blocked.is_empty() {
                 return Err(ChangeError::Unsafe(plan));
             }
             let history_max = limits::OPERATIONS_KEPT_MAX;
             let decision = Decision::Begin { request, by: by.to_owned(), history_max };
             let command = MetaCommand::Decide { at: plan.at, decision: Box::new(decision) };
-            let begun = self.inner.change_map(command, deadline).await;
+            let begun = self.inner.router.change_map(command, deadline).await;
             let (version, changed) = begun.map_err(|error| not_begun(&error))?;
             if changed {
                 return self.progress(OperationId(version.0)).ok_or_else(|| {
@@ -185,9 +175,8 @@ impl Node {
     }
 }
 
-impl Inner {
-    /// Says that what is asked for is so already.
-    pub(super) fn already(&self, table: &RoutingTable, found: RepeatedRequest) -> ChangeError {
+impl Membership {
+    fn already(&self, table: &RoutingTable, found: RepeatedRequest) -> ChangeError {
         let operation = found.operation.and_then(|it| self.progress_of(table.meta(), it));
         let (at, why) = (table.version(), found.why);
         ChangeError::Already(Box::new(Already { at, why, operation }))
@@ -199,15 +188,15 @@ impl Inner {
         planned: Option<Epoch>,
         deadline: Instant,
     ) -> Result<(Request, Plan), ChangeError> {
-        if self.directory.member().is_none() {
+        if self.ctx.directory.member().is_none() {
             return Err(ChangeError::NoCluster);
         }
-        self.wait_for_newest_map(deadline).await.map_err(|why| {
+        self.router.wait_for_newest_map(deadline).await.map_err(|why| {
             ChangeError::Unavailable(format!("the cluster's map cannot be read: {why}"))
         })?;
-        let table = self.table();
+        let table = self.ctx.table();
         let now = table.version();
-        // First: what was planned once and has begun makes no sense a second time, and that is no news.
+        // Checked first: a repeated request with an old plan is outdated, not a conflict.
         if let Some(planned) = planned.filter(|planned| *planned != now) {
             return Err(ChangeError::Outdated { planned, now });
         }
@@ -215,12 +204,13 @@ impl Inner {
             return Err(self.already(&table, found));
         }
         let request = self.request(&table, asked, deadline).await?;
-        let plan = plan::plan(table.meta(), &request, &self.cluster_state());
-        let plan = plan.ok_or_else(|| ChangeError::Conflict(void(table.meta(), &request)))?;
+        let plan = plan::plan(table.meta(), &request, &self.monitor.cluster_state());
+        let plan =
+            plan.ok_or_else(|| ChangeError::Conflict(why_not_allowed(table.meta(), &request)))?;
         Ok((request, plan))
     }
 
-    /// Finds out what the map must be told.
+    /// Validates an operator's request and translates it for the map.
     async fn request(
         &self,
         table: &RoutingTable,
@@ -235,12 +225,12 @@ impl Inner {
         };
         Ok(match asked {
             ChangeRequest::Add { peer } => {
-                let (addresses, zone) = self.newcomer(table, asked, peer, deadline).await?;
+                let (addresses, zone) = self.check_new_node(table, asked, peer, deadline).await?;
                 Request::Add { addresses, zone }
             }
             ChangeRequest::Replace { node, peer } => {
                 let node = known(node)?;
-                let (addresses, zone) = self.newcomer(table, asked, peer, deadline).await?;
+                let (addresses, zone) = self.check_new_node(table, asked, peer, deadline).await?;
                 Request::Replace { node, addresses, zone }
             }
             ChangeRequest::Remove { node } => Request::Remove { node: known(node)? },
@@ -250,9 +240,51 @@ impl Inner {
             ChangeRequest::Resume => Request::Resume,
         })
     }
+
+    /// Asks the node at `peer` who it is. It must be free, and answer by that address.
+    async fn check_new_node(
+        &self,
+        table: &RoutingTable,
+        asked: &ChangeRequest,
+        peer: &Address,
+        deadline: Instant,
+    ) -> Result<(Addresses, String), ChangeError> {
+        let map = table.meta();
+        let patience = deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT);
+        let met = match timeout_at(patience, self.ctx.transport().meet(peer)).await {
+            Ok(Ok(met)) => met,
+            Ok(Err(AskError::ClientPort { address })) => {
+                return Err(ChangeError::ClientPort(address));
+            }
+            Ok(Err(error @ AskError::TurnedAway { .. })) => {
+                return Err(ChangeError::Conflict(error.to_string()));
+            }
+            Ok(Err(error)) => {
+                return Err(ChangeError::Unavailable(start_first(&error.to_string())));
+            }
+            Err(_elapsed) => {
+                return Err(ChangeError::Unavailable(start_first(&format!(
+                    "{peer} does not answer"
+                ))));
+            }
+        };
+        let member = met.member.filter(|member| member.cluster == map.cluster());
+        if let Some(found) = member.and_then(|it| joined(map, asked, it.node)) {
+            return Err(self.already(table, found));
+        }
+        if limits::NODES_MAX <= map.nodes().len() {
+            let why = format!("the cluster has {} nodes, which is the most", limits::NODES_MAX);
+            return Err(ChangeError::Conflict(why));
+        }
+        let replaced =
+            if let ChangeRequest::Replace { node, .. } = asked { Some(*node) } else { None };
+        if let Some(why) = why_cannot_join(map, &met, peer, replaced) {
+            return Err(ChangeError::Conflict(why));
+        }
+        Ok((Addresses { peer: met.peer.0, http: met.http }, met.zone))
+    }
 }
 
-/// Says what became of a request that the meta shard was to begin.
 fn not_begun(error: &RequestError) -> ChangeError {
     match error {
         RequestError::NotApplied(_) | RequestError::Elsewhere(_) => {
@@ -263,7 +295,7 @@ fn not_begun(error: &RequestError) -> ChangeError {
 }
 
 /// Says why the map does not allow a request.
-fn void(map: &Meta, request: &Request) -> String {
+fn why_not_allowed(map: &Meta, request: &Request) -> String {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
     match request {
         Request::Pause => "placement is paused already".into(),
@@ -287,17 +319,15 @@ fn void(map: &Meta, request: &Request) -> String {
     }
 }
 
-/// What a repeated request finds.
+/// Why a request is redundant, and the operation that made it so, if the map still has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RepeatedRequest {
-    /// What is so already.
-    pub(super) why: String,
-    /// What has brought it about, or is about to, if that is remembered.
-    pub(super) operation: Option<OperationId>,
+struct RepeatedRequest {
+    why: String,
+    operation: Option<OperationId>,
 }
 
-/// Says what is so already of what is asked for, by the map alone.
-pub(super) fn find(map: &Meta, asked: &ChangeRequest) -> Option<RepeatedRequest> {
+/// Detects from the map alone that a request is already done or under way.
+fn find(map: &Meta, asked: &ChangeRequest) -> Option<RepeatedRequest> {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
     let earlier = earlier(map, asked);
     let why = match asked {
@@ -310,7 +340,7 @@ pub(super) fn find(map: &Meta, asked: &ChangeRequest) -> Option<RepeatedRequest>
                 Some(old) => format!("{node} at {peer} is taking the place of {old} already"),
                 None => format!("{node} at {peer} is joining already"),
             };
-            return Some(RepeatedRequest { why, operation: brought(map, node) });
+            return Some(RepeatedRequest { why, operation: added_by(map, node) });
         }
         ChangeRequest::Replace { node, peer } => {
             let (_, record) = earlier?;
@@ -350,14 +380,14 @@ pub(super) fn find(map: &Meta, asked: &ChangeRequest) -> Option<RepeatedRequest>
     Some(RepeatedRequest { why, operation: earlier.map(|(operation, _)| operation) })
 }
 
-/// Says that the node which was met at the address of a new one is a member.
-pub(super) fn joined(map: &Meta, asked: &ChangeRequest, member: NodeId) -> Option<RepeatedRequest> {
+/// Detects that the node to be added is already a member.
+fn joined(map: &Meta, asked: &ChangeRequest, member: NodeId) -> Option<RepeatedRequest> {
     let ChangeRequest::Add { peer } = asked else { return None };
     let phase = map.nodes().get(&member)?.phase;
     let stays = !matches!(phase, NodePhase::Leaving { .. });
     stays.then(|| RepeatedRequest {
         why: format!("{peer} is {member} of this cluster already"),
-        operation: brought(map, member),
+        operation: added_by(map, member),
     })
 }
 
@@ -369,7 +399,7 @@ fn replaced_by(map: &Meta, heir: NodeId) -> Option<NodeId> {
 }
 
 /// Returns the operation that brought `node` in, by whatever address it was asked for.
-fn brought(map: &Meta, node: NodeId) -> Option<OperationId> {
+fn added_by(map: &Meta, node: NodeId) -> Option<OperationId> {
     let brings = |record: &OperationRecord| {
         record.node == Some(node)
             && matches!(record.request, Request::Add { .. } | Request::Replace { .. })
@@ -378,7 +408,7 @@ fn brought(map: &Meta, node: NodeId) -> Option<OperationId> {
     found.map(|(operation, _)| *operation)
 }
 
-/// Returns the last time that the same was asked for.
+/// Returns the latest operation for the same request.
 fn earlier<'a>(map: &'a Meta, asked: &ChangeRequest) -> Option<(OperationId, &'a OperationRecord)> {
     let mut operations = map.operations().iter().rev();
     let found = operations.find(|(_, record)| is_same(asked, &record.request));
@@ -400,51 +430,6 @@ fn is_same(asked: &ChangeRequest, begun: &Request) -> bool {
     }
 }
 
-impl Inner {
-    /// Asks the node at `peer` who it is. It must be free, and answer by that address.
-    pub(super) async fn newcomer(
-        &self,
-        table: &RoutingTable,
-        asked: &ChangeRequest,
-        peer: &Address,
-        deadline: Instant,
-    ) -> Result<(Addresses, String), ChangeError> {
-        let map = table.meta();
-        let patience = deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT);
-        let met = match timeout_at(patience, self.transport().meet(peer)).await {
-            Ok(Ok(met)) => met,
-            Ok(Err(AskError::ClientPort { address })) => {
-                return Err(ChangeError::ClientPort(address));
-            }
-            Ok(Err(error @ AskError::TurnedAway { .. })) => {
-                return Err(ChangeError::Conflict(error.to_string()));
-            }
-            Ok(Err(error)) => {
-                return Err(ChangeError::Unavailable(start_first(&error.to_string())));
-            }
-            Err(_elapsed) => {
-                return Err(ChangeError::Unavailable(start_first(&format!(
-                    "{peer} does not answer"
-                ))));
-            }
-        };
-        let member = met.member.filter(|member| member.cluster == map.cluster());
-        if let Some(found) = member.and_then(|it| joined(map, asked, it.node)) {
-            return Err(self.already(table, found));
-        }
-        if limits::NODES_MAX <= map.nodes().len() {
-            let why = format!("the cluster has {} nodes, which is the most", limits::NODES_MAX);
-            return Err(ChangeError::Conflict(why));
-        }
-        let replaced =
-            if let ChangeRequest::Replace { node, .. } = asked { Some(*node) } else { None };
-        if let Some(why) = taken(map, &met, peer, replaced) {
-            return Err(ChangeError::Conflict(why));
-        }
-        Ok((Addresses { peer: met.peer.0, http: met.http }, met.zone))
-    }
-}
-
 fn start_first(why: &str) -> String {
     format!(
         "{why}; start the new node there first, with `steadfast start` and an empty data directory"
@@ -452,7 +437,12 @@ fn start_first(why: &str) -> String {
 }
 
 /// Says why the node that was met cannot join, if it cannot.
-fn taken(map: &Meta, met: &PeerInfo, peer: &Address, replaced: Option<NodeId>) -> Option<String> {
+fn why_cannot_join(
+    map: &Meta,
+    met: &PeerInfo,
+    peer: &Address,
+    replaced: Option<NodeId>,
+) -> Option<String> {
     let fresh = "a new node is started on an empty data directory";
     if let Some(member) = met.member {
         if member.cluster != map.cluster() {

@@ -1,5 +1,5 @@
-//! The leader of the meta shard works through what operators asked for: it takes new nodes in, says
-//! which replica goes where next, and takes nodes off the map that have nothing any more.
+//! The meta leader drives operators' requests: it admits new nodes, moves replicas, and removes
+//! nodes that have none left.
 //!
 //! ```text
 //!   Begin{add} ------> claim the node ------> Joined ---.
@@ -8,8 +8,8 @@
 //!                                                        nothing left --> Forget, End
 //! ```
 //!
-//! It remembers nothing: all it goes by is the map and who can be reached. So the next leader goes on
-//! where this one stopped, and a decision that crosses another one is void and made anew.
+//! It goes by the map and by who is reachable alone, so the next leader resumes where this one
+//! stopped. A decision based on an old map is ignored and made again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,33 +17,32 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Inner;
-use super::placement::policy;
+use super::Membership;
 use crate::command::membership::{Decision, Request};
 use crate::command::meta::MetaCommand;
 use crate::limits;
 use crate::net::Address;
+use crate::node::placement::policy;
 use crate::shard::Shard;
 use crate::state::meta::{Meta, NodePhase, OperationRecord};
 use crate::transport::bootstrap::{Claim, Verdict};
 use crate::transport::frame::Kind;
 use crate::types::{Epoch, LogTime, NodeId, Term};
 
-/// Time between two looks at the map, while there is something to do.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the map is checked while there is work.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Works through the map whenever the replica here leads the meta shard, for ever.
-pub(super) async fn run(inner: Arc<Inner>, meta: Shard) {
+/// Runs the controller whenever the local replica leads the meta shard.
+pub(super) async fn run(membership: Arc<Membership>, meta: Shard) {
     loop {
         let before = meta.leadership();
         if before.leader == Some(meta.me()) {
             let (term, since) = (before.term, Instant::now());
-            let leader = MetaLeader { inner: &inner, meta: &meta, term, since };
-            // Whichever notices first that it leads no more ends both: should this node lead again a
-            // moment later, the other would go on alone.
+            let leader = MetaLeader { membership: &membership, meta: &meta, term, since };
+            // The first to notice the end of the term ends all, so that none runs on alone.
             tokio::select! {
                 biased;
-                () = leader.welcome() => {}
+                () = leader.admit_nodes() => {}
                 () = leader.decide() => {}
                 () = leader.upgrade() => {}
             }
@@ -54,37 +53,36 @@ pub(super) async fn run(inner: Arc<Inner>, meta: Shard) {
     }
 }
 
-/// One time of leading the meta shard.
+/// One term as leader of the meta shard.
 struct MetaLeader<'a> {
-    inner: &'a Inner,
+    membership: &'a Membership,
     meta: &'a Shard,
     term: Term,
     since: Instant,
 }
 
 impl MetaLeader<'_> {
-    fn lasts(&self) -> bool {
+    fn still_leads(&self) -> bool {
         let now = self.meta.leadership();
         now.leader == Some(self.meta.me()) && now.term == self.term
     }
 
     /// Waits until there may be something else to do.
-    async fn next_look(&self, map: &Meta) {
-        let mut tables = self.inner.table.subscribe();
+    async fn wait_for_work(&self, map: &Meta) {
+        let mut tables = self.membership.ctx.watch_table();
         let changed = tables.wait_for(|table| table.version() != map.version());
         let is_busy = !map.changes().is_empty()
             || map.operations().values().any(|operation| operation.ended.is_none());
-        // Who can be reached changes without the map.
-        let pause = if is_busy { LOOK_INTERVAL } else { limits::LEADER_LOOK_INTERVAL };
-        // Its end is no news either way.
+        // Reachability changes without the map, so wake up either way.
+        let pause = if is_busy { POLL_INTERVAL } else { limits::LEADER_LOOK_INTERVAL };
         drop(timeout(pause, changed).await);
     }
 
-    /// Asks nodes that are to join to take their place, until they have or it is given up.
-    async fn welcome(&self) {
+    /// Claims joining nodes, until they accept or time runs out.
+    async fn admit_nodes(&self) {
         let mut asked: BTreeMap<NodeId, Instant> = BTreeMap::new();
-        while self.lasts() {
-            let table = self.inner.table();
+        while self.still_leads() {
+            let table = self.membership.ctx.table();
             let map = table.meta();
             let joining = map.nodes().iter().filter(|(_, it)| it.phase == NodePhase::Joining);
             for (node, record) in joining {
@@ -93,18 +91,18 @@ impl MetaLeader<'_> {
                 match self.claim(map, *node, &address).await {
                     Ok(Verdict::Done) => {
                         let joined = MetaCommand::Joined { node: *node };
-                        self.tell(joined).await;
+                        self.propose(joined).await;
                     }
                     Ok(Verdict::Taken(why) | Verdict::Refused(why)) => {
-                        self.turn_away(*node, format!("{address} cannot be {node}: {why}")).await;
+                        self.reject_node(*node, format!("{address} cannot be {node}: {why}")).await;
                     }
                     Err(why) if limits::NEW_NODE_PATIENCE <= first.elapsed() => {
-                        self.turn_away(*node, why).await;
+                        self.reject_node(*node, why).await;
                     }
                     Err(why) => tracing::info!(%node, why, "the new node has not joined yet"),
                 }
             }
-            self.next_look(map).await;
+            self.wait_for_work(map).await;
         }
     }
 
@@ -112,67 +110,65 @@ impl MetaLeader<'_> {
         let is_known = |it: &NodeId, phase: NodePhase| *it == node || phase != NodePhase::Joining;
         let nodes = map.nodes().iter().filter(|(it, record)| is_known(it, record.phase));
         let nodes = nodes.map(|(it, record)| (*it, Address(record.addresses.peer.clone())));
-        // The numbers are for those who found a cluster.
+        // The counts of shards and replicas matter only for bootstrap.
         let (cluster, nodes) = (map.cluster(), nodes.collect());
         let claim = Claim { cluster, node, nodes, shards: 0, replicas: 0 };
-        self.inner.ask(at, Kind::Claim, claim.encode()).await
+        self.membership.ctx.ask(at, Kind::Claim, claim.encode()).await
     }
 
     /// Gives up on a node that was to join.
-    async fn turn_away(&self, node: NodeId, why: String) {
+    async fn reject_node(&self, node: NodeId, why: String) {
         tracing::warn!(%node, why, "the new node does not join");
-        let table = self.inner.table();
+        let table = self.membership.ctx.table();
         let running = table.meta().operations().iter();
         let about = running.filter(|(_, it)| it.node == Some(node) && it.ended.is_none());
         for (operation, _) in about {
-            let why = shortened(why.clone());
+            let why = truncated(why.clone());
             let decision = Decision::End { operation: *operation, failed: Some(why) };
             // The node itself is forgotten next: nobody waits for it any more.
-            self.make(self.inner.table().version(), decision).await;
+            self.propose_decision(self.membership.ctx.table().version(), decision).await;
         }
     }
 
-    /// Makes one decision after another.
     async fn decide(&self) {
-        while self.lasts() {
-            let table = self.inner.table();
+        while self.still_leads() {
+            let table = self.membership.ctx.table();
             let map = table.meta();
             match self.next(map) {
                 Some(decision) => {
                     tracing::info!(?decision, "decided");
-                    if !self.make(map.version(), decision).await {
-                        sleep(LOOK_INTERVAL).await;
+                    if !self.propose_decision(map.version(), decision).await {
+                        sleep(POLL_INTERVAL).await;
                     }
                 }
-                None => self.next_look(map).await,
+                None => self.wait_for_work(map).await,
             }
         }
     }
 
-    /// Has the map say which release every node runs, once each has noted that its data needs it.
+    /// Raises the map's release once every node runs it and has recorded that.
     async fn upgrade(&self) {
-        while self.lasts() {
-            let table = self.inner.table();
+        while self.still_leads() {
+            let table = self.membership.ctx.table();
             let map = table.meta();
-            if let Some(release) = self.inner.next_release(map).await {
+            if let Some(release) = self.membership.next_release(map).await {
                 tracing::info!(%release, "every node runs this release: what came with it is used now");
-                self.tell(MetaCommand::Release(release)).await;
+                self.propose(MetaCommand::Release(release)).await;
             }
-            self.next_look(map).await;
+            self.wait_for_work(map).await;
         }
     }
 
-    /// Returns what to decide next, if anything.
     fn next(&self, map: &Meta) -> Option<Decision> {
-        let cluster_state = self.inner.cluster_state();
+        let cluster_state = self.membership.monitor.cluster_state();
         let next = policy::next(map, &cluster_state);
         for stuck in &next.stuck {
             tracing::debug!(shard = %stuck.shard, why = stuck.why, "a replica stays for now");
         }
-        self.hopeless(map)
-            .or_else(|| leftover(map))
+        self.change_to_cancel(map)
+            .or_else(|| node_to_forget(map))
             .or_else(|| {
-                // What was just taken in gets its share once it can be reached and has room.
+                // An addition ends only when the new node is reachable and has its share.
                 let rests = next.decision.is_none()
                     && next.stuck.is_empty()
                     && map.changes().is_empty()
@@ -186,8 +182,8 @@ impl MetaLeader<'_> {
             .or(next.decision)
     }
 
-    /// Finds a change that waits for a node which is not there, or is to go itself.
-    fn hopeless(&self, map: &Meta) -> Option<Decision> {
+    /// Finds a change whose target node is silent, full or leaving.
+    fn change_to_cancel(&self, map: &Meta) -> Option<Decision> {
         let leaves = |node: NodeId| {
             let phase = map.nodes().get(&node).map(|record| record.phase);
             phase.is_none_or(|phase| matches!(phase, NodePhase::Leaving { .. }))
@@ -197,7 +193,7 @@ impl MetaLeader<'_> {
             let new = change.replicas.iter().filter(|replica| !old.contains(replica));
             let lost = new.map(|replica| replica.node()).any(|node| {
                 // One whose disk is full answers, and takes nothing.
-                leaves(node) || self.is_silent(node) || self.inner.leaders.is_full(node)
+                leaves(node) || self.is_silent(node) || self.membership.leaders.is_full(node)
             });
             (lost && !change.taken_back).then_some(Decision::TakeBack { shard: *shard })
         })
@@ -205,10 +201,11 @@ impl MetaLeader<'_> {
 
     /// Whether a node has been silent for so long that nobody should wait for it.
     fn is_silent(&self, node: NodeId) -> bool {
-        if node == self.inner.me() || self.since.elapsed() < limits::NEW_NODE_PATIENCE {
+        if node == self.membership.ctx.me() || self.since.elapsed() < limits::NEW_NODE_PATIENCE {
             return false;
         }
-        let heard_ms = self.inner.transport().peer(node).and_then(|peer| peer.heard_ms_ago());
+        let heard_ms =
+            self.membership.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago());
         heard_ms.is_none_or(|ms| limits::NEW_NODE_PATIENCE <= Duration::from_millis(ms))
     }
 
@@ -222,27 +219,27 @@ impl MetaLeader<'_> {
         })
     }
 
-    /// Whether a node leads anything, by what it has told since a moment. One that is silent does not.
+    /// Whether a node may still lead anything, by its reports after `since`. A silent one does not.
     fn may_lead(&self, node: NodeId, since: LogTime) -> bool {
         let now = self.meta.time().current();
         let elapsed_ms = now.map_or(0, |now| now.0.saturating_sub(since.0));
-        let told = self.inner.node_facts().into_iter().find(|it| it.node == node && it.is_fresh());
-        told.is_some_and(|told| {
-            told.told_ms_ago.is_none_or(|ms| elapsed_ms <= ms)
-                || told.replicas.iter().any(|replica| replica.leads)
+        let reports = self.membership.monitor.node_reports();
+        let report = reports.into_iter().find(|it| it.node == node && it.is_fresh());
+        report.is_some_and(|report| {
+            report.told_ms_ago.is_none_or(|ms| elapsed_ms <= ms)
+                || report.replicas.iter().any(|replica| replica.leads)
         })
     }
 
-    /// Has the meta shard carry a decision out. Returns whether it did.
-    async fn make(&self, at: Epoch, decision: Decision) -> bool {
-        self.tell(MetaCommand::Decide { at, decision: Box::new(decision) }).await
+    /// Proposes a decision. Returns whether it took effect.
+    async fn propose_decision(&self, at: Epoch, decision: Decision) -> bool {
+        self.propose(MetaCommand::Decide { at, decision: Box::new(decision) }).await
     }
 
-    /// Has the meta shard take a command, and waits until this node knows. Returns whether that
-    /// changed anything.
-    async fn tell(&self, command: MetaCommand) -> bool {
+    /// Proposes a command and waits for the local map. Returns whether it changed anything.
+    async fn propose(&self, command: MetaCommand) -> bool {
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        match self.inner.change_map(command, deadline).await {
+        match self.membership.router.change_map(command, deadline).await {
             Ok((_, changed)) => changed,
             Err(error) => {
                 tracing::info!(%error, "the map is not changed");
@@ -252,8 +249,8 @@ impl MetaLeader<'_> {
     }
 }
 
-/// Finds a node that has nothing any more, or that nobody waits for.
-fn leftover(map: &Meta) -> Option<Decision> {
+/// Finds a node to remove from the map: it has left, or its join was abandoned.
+fn node_to_forget(map: &Meta) -> Option<Decision> {
     let is_awaited = |node: &NodeId| {
         map.operations().values().any(|it| it.node == Some(*node) && it.ended.is_none())
     };
@@ -269,8 +266,7 @@ fn leftover(map: &Meta) -> Option<Decision> {
     })
 }
 
-/// Returns what has become of an operation, if it has ended. `is_settled`: whether a node has all that
-/// it should get. `leads`: whether a node leads anything.
+/// Returns an operation's outcome once it has ended: `Some(None)` for success, or why it failed.
 fn outcome(
     map: &Meta,
     operation: &OperationRecord,
@@ -300,8 +296,8 @@ fn outcome(
     }
 }
 
-/// Cuts a text to what the map takes.
-fn shortened(mut text: String) -> String {
+/// Truncates a text to the map's limit.
+fn truncated(mut text: String) -> String {
     while limits::TEXT_BYTES_MAX < text.len() {
         text.pop();
     }
@@ -315,8 +311,7 @@ mod tests {
     use crate::transport::exchange::Eligibility;
     use crate::types::ShardId;
 
-    /// Returns the map of a cluster whose shard 1 is on its way to the node that lacks it, and that
-    /// node.
+    /// Returns a map in which shard 1 is moving to the node that lacks it, and that node.
     fn with_a_newcomer(map: &Meta) -> (Meta, NodeId) {
         let shard = ShardId(1);
         let mut nodes: Vec<_> = map.replicas(shard).iter().map(|replica| replica.node()).collect();
@@ -334,26 +329,27 @@ mod tests {
             let deadline = Instant::now() + Duration::from_secs(10);
             let founded = hosts[0].node.init(request(&[0, 1, 2, 3]), deadline).await;
             founded.expect("all are free");
-            let inner = |host: &Host| Arc::clone(&host.node.inner);
-            let leads =
-                |inner: &Arc<Inner>| inner.shard(ShardId::META).is_some_and(|it| it.leads());
-            let inner = hosts.iter().map(inner).find(leads).expect("founding elects one");
-            let meta = inner.shard(ShardId::META).expect("it leads it");
+            let membership = |host: &Host| Arc::clone(&host.node.inner.membership);
+            let leads = |membership: &Arc<Membership>| {
+                membership.replicas.get(ShardId::META).is_some_and(|it| it.leads())
+            };
+            let membership = hosts.iter().map(membership).find(leads).expect("founding elects one");
+            let meta = membership.replicas.get(ShardId::META).expect("it leads it");
             let leader = MetaLeader {
-                inner: &inner,
+                membership: &membership,
                 meta: &meta,
                 term: Term::default(),
                 since: Instant::now(),
             };
 
-            let (map, newcomer) = with_a_newcomer(inner.table().meta());
-            assert_eq!(leader.hopeless(&map), None, "it has room");
-            inner.leaders.hear(newcomer, Eligibility::DiskFull, &[]);
+            let (map, newcomer) = with_a_newcomer(membership.ctx.table().meta());
+            assert_eq!(leader.change_to_cancel(&map), None, "it has room");
+            membership.leaders.hear(newcomer, Eligibility::DiskFull, &[]);
             let take_back = Decision::TakeBack { shard: ShardId(1) };
-            assert_eq!(leader.hopeless(&map), Some(take_back.clone()));
+            assert_eq!(leader.change_to_cancel(&map), Some(take_back.clone()));
             let decided = MetaCommand::Decide { at: map.version(), decision: Box::new(take_back) };
             let after = map.after(&decided).expect("nobody has voted yet");
-            assert_eq!(leader.hopeless(&after), None, "that was said");
+            assert_eq!(leader.change_to_cancel(&after), None, "that was said");
         });
     }
 }

@@ -1,55 +1,81 @@
-//! The leader of each shard sees to it that its members are those that the map asks for.
+//! What the replicas of a shard do to match the map: activate a new group, and change its members.
 //!
-//! ```text
-//!   map   change 17: replicas n1 n2 n4 ----+
-//!                                          v
-//!   leader   learner n4 ... joint ... uniform --- Changed{17, made} ---> map   replicas n1 n2 n4
-//! ```
+//! # Activation
 //!
-//! The map says what should be, Raft's own membership what is. Whoever leads compares the two and
-//! takes the next step ([`crate::shard::membership`]), so a change goes on wherever it was cut off,
-//! and nobody has to remember how far it was.
+//! The first listed replica initializes the group, if the newest map still says `creating`. The
+//! leader proposes `Own{slots, epoch}` to its group, then `Activate` to the meta shard. Each step
+//! is idempotent, and only one replica initializes, always with the same list, so crashes cannot
+//! make two groups.
 //!
-//! # Why it never ends half done
+//! # Changing members
 //!
-//! When the map hears that a change was made, the old replicas erase what they have; when it hears
-//! that it was not, the new ones do. So what is said must be so for good:
+//! The leader compares the map with Raft's membership and takes the next step
+//! ([`crate::shard::membership`]), so an interrupted change resumes by itself. At the end it
+//! reports `Changed{number, made}`, on which the old or the new replicas erase their data. So a
+//! report must be final:
 //!
-//! 1. A leader reads its membership, then the newest map, and then steps or reports, each only in
-//!    the same term and on the same membership.
-//! 2. "Made" is said once the new voters are committed, alone. From there nobody goes back, also not
-//!    once the change is taken back.
-//! 3. "Not made" is said only of a change that was taken back, once the old voters are committed,
-//!    alone. From there nobody goes on: each later leader reads the newest map, which says so.
-//! 4. Before a report the leader has a majority confirm it, after it has read the map: so a former
-//!    leader never reports what was so in its time.
+//! 1. A leader reads its membership, then the newest map, and steps or reports only in the same
+//!    term and on the same membership.
+//! 2. "Made" is reported once the new voters alone are committed. Nobody goes back from there, even
+//!    if the change is cancelled.
+//! 3. "Not made" is reported only for a cancelled change, once the old voters alone are committed.
+//!    Every later leader reads the newest map, and sees the cancellation.
+//! 4. A quorum confirms the leader after it has read the map, so a deposed leader never reports.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Inner;
+use super::Membership;
+use crate::command::Command;
 use crate::command::membership::Decision;
-use crate::command::meta::MetaCommand;
+use crate::command::meta::{MetaCommand, Phase, ShardRecord};
 use crate::limits;
+use crate::node::api::{Operation, Route};
+use crate::node::context::RoutingTable;
 use crate::shard::Shard;
 use crate::shard::membership::{EffectiveMembership, Members, Step};
 use crate::state::meta::{Meta, NodePhase};
-use crate::types::{ReplicaId, ShardId};
+use crate::types::{GroupId, ReplicaId, Role, ShardId};
 
 /// Time until a step that had to wait is tried again.
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
+const ACTIVATION_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Keeps the members of a shard what the map asks for, while this replica leads it.
-pub(super) async fn keep(inner: &Inner, shard: &Shard) {
-    let mut tables = inner.table.subscribe();
+/// Takes activation steps until the map says that the group is active.
+pub(super) async fn activate(membership: &Membership, shard: &Shard) {
+    let group = shard.group();
+    let mut tables = membership.ctx.watch_table();
+    loop {
+        let table = Arc::clone(&tables.borrow_and_update());
+        let Some(record) = creating(&table, group) else { return };
+        if let Err(why) = membership.activation_step(shard, record).await {
+            tracing::info!(%group, why, "not founded yet");
+        }
+        tokio::select! {
+            biased;
+            changed = tables.changed() => if changed.is_err() { return },
+            () = shard.leadership_changed() => {}
+            () = tokio::time::sleep(ACTIVATION_INTERVAL) => {}
+        }
+    }
+}
+
+fn creating(table: &RoutingTable, group: GroupId) -> Option<&ShardRecord> {
+    table.record_of(group).filter(|record| record.phase == Phase::Creating)
+}
+
+/// Reconciles a shard's members with the map whenever this replica leads.
+pub(super) async fn reconcile(membership: &Membership, shard: &Shard) {
+    let mut tables = membership.ctx.watch_table();
     let mut silent_since = None;
     loop {
         tables.borrow_and_update();
         let before = shard.leadership();
         let knew_members = shard.in_force().is_some();
-        let settled = inner.settle(shard).await;
+        let settled = membership.reconcile_steps(shard).await;
         let is_settled = match &settled {
             // A leader that does not know its membership yet will in a moment.
             Ok(Step::There) => before.leader != Some(shard.me()) || knew_members,
@@ -66,7 +92,7 @@ pub(super) async fn keep(inner: &Inner, shard: &Shard) {
             Ok(Step::Silent(replica)) => {
                 let since: Instant = *silent_since.get_or_insert_with(Instant::now);
                 if limits::NEW_NODE_PATIENCE <= since.elapsed() {
-                    inner.take_back(shard, replica).await;
+                    membership.take_back(shard, replica).await;
                     silent_since = None;
                 }
             }
@@ -81,18 +107,43 @@ pub(super) async fn keep(inner: &Inner, shard: &Shard) {
     }
 }
 
-impl Inner {
+impl Membership {
+    /// Takes the step that falls to this replica, if one does.
+    async fn activation_step(&self, shard: &Shard, record: &ShardRecord) -> Result<(), String> {
+        let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
+        // Not `leads`, which lags behind the event that woke this task.
+        if shard.role() == Role::Leader {
+            let (slots, epoch) = (record.slots.clone(), record.epoch);
+            let own = Command::Own { slots, epoch };
+            let own = Operation::Change { shard: record.group.shard, command: own };
+            self.router
+                .serve(&own, Route::Proxy, deadline)
+                .await
+                .map_err(|error| error.to_string())?;
+            let activate = MetaCommand::Activate { group: record.group, epoch };
+            let activated = self.router.change_map(activate, deadline).await;
+            return activated.map(drop).map_err(|error| error.to_string());
+        }
+        if record.replicas.first() == Some(&shard.me()) && shard.is_blank() {
+            self.router.wait_for_newest_map(deadline).await?;
+            if creating(&self.ctx.table(), record.group) == Some(record) {
+                return shard.found(&record.replicas).await.map_err(|error| error.to_string());
+            }
+        }
+        Ok(())
+    }
+
     /// Takes all steps that can be taken now. Returns the one that has to wait, or [`Step::There`].
-    async fn settle(&self, shard: &Shard) -> Result<Step, String> {
+    async fn reconcile_steps(&self, shard: &Shard) -> Result<Step, String> {
         let id = shard.group().shard;
         loop {
             let Some(seen) = shard.in_force() else { return Ok(Step::There) };
-            if is_at_rest(self.table().meta(), id, &seen) {
+            if is_at_rest(self.ctx.table().meta(), id, &seen) {
                 return Ok(Step::There);
             }
             let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
-            self.wait_for_newest_map(deadline).await?;
-            let table = self.table();
+            self.router.wait_for_newest_map(deadline).await?;
+            let table = self.ctx.table();
             if table.record_of(shard.group()).is_none() {
                 return Ok(Step::There);
             }
@@ -104,14 +155,14 @@ impl Inner {
         }
     }
 
-    /// Has the change of a shard's members be taken back, for a newcomer does not answer.
+    /// Cancels a change of members because a new replica does not answer.
     async fn take_back(&self, shard: &Shard, silent: ReplicaId) {
         tracing::warn!(group = %shard.group(), %silent, "the change of members is given up");
-        let (at, shard) = (self.table().version(), shard.group().shard);
+        let (at, shard) = (self.ctx.table().version(), shard.group().shard);
         let decision = Box::new(Decision::TakeBack { shard });
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        // Should another decision have come first, the silence lasts, and it is tried again.
-        drop(self.change_map(MetaCommand::Decide { at, decision }, deadline).await);
+        // If another decision came first, this is retried while the silence lasts.
+        drop(self.router.change_map(MetaCommand::Decide { at, decision }, deadline).await);
     }
 
     /// Tells the map what came of a change, if there is one.
@@ -130,14 +181,13 @@ impl Inner {
         let made = seen.voters() == Some(set(&change.replicas));
         assert!(made || change.taken_back, "{id}: nobody goes back who was not told to");
         let report = MetaCommand::Changed { shard: id, number: change.number, made };
-        self.change_map(report, deadline).await.map_err(|error| error.to_string())?;
+        self.router.change_map(report, deadline).await.map_err(|error| error.to_string())?;
         tracing::info!(group = %shard.group(), made, "the members have changed");
         Ok(())
     }
 }
 
-/// Whether the map, as far as it is known here, asks for nothing else than there is. If it is out of
-/// date, its next version will say so.
+/// Whether the members match the local map. If that is stale, its next version wakes the loop.
 fn is_at_rest(map: &Meta, shard: ShardId, seen: &EffectiveMembership) -> bool {
     !map.changes().contains_key(&shard) && seen.is(&wanted(map, shard, seen))
 }
@@ -148,7 +198,7 @@ fn wanted(map: &Meta, shard: ShardId, seen: &EffectiveMembership) -> Members {
     let voters = match map.changes().get(&shard) {
         Some(change) => {
             let new = set(&change.replicas);
-            // What has come to its end stays, also if it was taken back meanwhile.
+            // A completed change stands, even if it was cancelled meanwhile.
             if change.taken_back && seen.voters().as_ref() != Some(&new) { old } else { new }
         }
         None => old,

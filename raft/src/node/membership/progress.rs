@@ -1,10 +1,10 @@
-//! How far the cluster is with what operators asked of it, as any node can tell from the map and from who
-//! it reaches.
+//! The progress of operators' requests, as any node can tell from the map and its peers' reports.
 
-use super::placement::plan::{self, PlannedChange};
-use super::placement::policy;
-use super::{Inner, Node};
+use super::Membership;
 use crate::command::membership::Request;
+use crate::node::Node;
+use crate::node::placement::plan::{self, PlannedChange};
+use crate::node::placement::policy;
 use crate::state::meta::{Meta, NodePhase, OperationRecord};
 use crate::types::{NodeId, OperationId};
 
@@ -19,7 +19,7 @@ pub struct Progress {
     pub changes_left: usize,
     /// Bytes that new replicas are still to be sent, over all operations.
     pub bytes_left: u64,
-    /// Why it does not get on, if it does not.
+    /// Why it is stalled, if it is.
     pub waits_for: Option<String>,
     /// What should be known before a drained node is stopped.
     pub warnings: Vec<String>,
@@ -35,39 +35,39 @@ struct RemainingWork {
 }
 
 impl Node {
-    /// Returns what operators asked for of late, the latest last, as far as this node knows.
+    /// Returns the recent operations, oldest first, as far as this node knows.
     pub fn operations(&self) -> Vec<Progress> {
         let inner = &self.inner;
-        let table = inner.table();
+        let table = inner.ctx.table();
         let records = table.meta().operations();
         // It is the same for all of them, and takes a while to find out.
-        let ahead = inner.ahead(table.meta(), records.values());
+        let ahead = inner.membership.remaining_work(table.meta(), records.values());
         records
             .iter()
-            .map(|(id, record)| inner.progress(table.meta(), *id, record, &ahead))
+            .map(|(id, record)| inner.membership.progress(table.meta(), *id, record, &ahead))
             .collect()
     }
 
     /// Returns how far an operation has come, as far as this node knows.
     pub fn progress(&self, operation: OperationId) -> Option<Progress> {
-        self.inner.progress_of(self.inner.table().meta(), operation)
+        self.inner.membership.progress_of(self.inner.ctx.table().meta(), operation)
     }
 
     /// Returns the changes of shards' members that are still to begin, as far as this node knows.
     pub fn changes_to_come(&self) -> Vec<PlannedChange> {
-        plan::remaining(self.inner.table().meta(), &self.inner.cluster_state()).0
+        plan::remaining(self.inner.ctx.table().meta(), &self.inner.monitor.cluster_state()).0
     }
 }
 
-impl Inner {
+impl Membership {
     /// Returns how far an operation has come by this map, if that remembers it.
     pub(super) fn progress_of(&self, map: &Meta, operation: OperationId) -> Option<Progress> {
         let record = map.operations().get(&operation)?;
-        Some(self.progress(map, operation, record, &self.ahead(map, [record])))
+        Some(self.progress(map, operation, record, &self.remaining_work(map, [record])))
     }
 
     /// Returns what is still to be done, if any of these operations goes on.
-    fn ahead<'a>(
+    fn remaining_work<'a>(
         &self,
         map: &Meta,
         operations: impl IntoIterator<Item = &'a OperationRecord>,
@@ -75,7 +75,7 @@ impl Inner {
         if operations.into_iter().all(|record| record.ended.is_some()) {
             return RemainingWork::default();
         }
-        let cluster_state = self.cluster_state();
+        let cluster_state = self.monitor.cluster_state();
         let (left, stuck) = plan::remaining(map, &cluster_state);
         let begun = plan::under_way(map, &cluster_state);
         RemainingWork {
@@ -99,8 +99,9 @@ impl Inner {
         let drained = if let Request::Drain { node } = record.request { Some(node) } else { None };
         let holds =
             |node: &NodeId| map.nodes().get(node).is_some_and(|it| it.phase == NodePhase::Draining);
-        let warnings =
-            drained.filter(holds).map(|node| plan::unprotected(map, node, &self.cluster_state()));
+        let warnings = drained
+            .filter(holds)
+            .map(|node| plan::unprotected(map, node, &self.monitor.cluster_state()));
         let mut progress = Progress {
             operation,
             record: record.clone(),
@@ -113,7 +114,7 @@ impl Inner {
             progress.changes_left = ahead.changes;
             progress.bytes_left = ahead.bytes;
             let joins = record.node.filter(|_| matches!(record.request, Request::Add { .. }));
-            let held_up = || policy::held_up(map, &self.cluster_state(), joins?);
+            let held_up = || policy::held_up(map, &self.monitor.cluster_state(), joins?);
             progress.waits_for = match drained {
                 Some(node) => self.still_leads(node),
                 None => ahead.stuck.clone().or_else(held_up),
@@ -123,7 +124,7 @@ impl Inner {
     }
 
     fn still_leads(&self, node: NodeId) -> Option<String> {
-        let led: Vec<_> = self.led_by(node).iter().map(ToString::to_string).collect();
+        let led: Vec<_> = self.monitor.led_by(node).iter().map(ToString::to_string).collect();
         (!led.is_empty()).then(|| format!("{node} still leads {}", led.join(", ")))
     }
 }

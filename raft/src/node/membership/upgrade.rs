@@ -1,4 +1,4 @@
-//! A cluster whose nodes are replaced one by one by those of the next release.
+//! Rolling upgrades.
 //!
 //! ```text
 //!   0.1 0.1 0.2   all talk and write as 0.1 does, and each may go back
@@ -6,20 +6,20 @@
 //!                 then Release{0.2} --> the map: entries and snapshots may hold what came with 0.2
 //! ```
 //!
-//! The note is in the [`super::identity`], which every build reads before it changes anything. It comes before
+//! The note is in the [identity](crate::node::identity), which every build reads before it changes anything. It comes before
 //! the first byte that an earlier release cannot read; and it stays where the map is never told, for a leader
 //! that ended in between: then the next one does both again.
 
 use std::io;
-use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
-use super::{Inner, facts};
+use super::Membership;
 use crate::disk::is_passing;
 use crate::limits;
+use crate::node::own_release;
 use crate::state::meta::Meta;
 use crate::transport::frame::{Kind, Reason, Refused};
 use crate::transport::peer::Peer;
@@ -27,12 +27,11 @@ use crate::transport::refusal::{Code, Refusal};
 use crate::transport::wire::{Malformed, end};
 use crate::types::{GroupId, NodeId, Release};
 
-impl Inner {
-    /// Returns the release that the map can be raised to, if there is one: every node runs it, and has noted
-    /// that its data needs it.
+impl Membership {
+    /// Returns the release to raise the map to, once every node runs it and has recorded that.
     pub(super) async fn next_release(&self, map: &Meta) -> Option<Release> {
         let release = self.release_of_all(map).filter(|release| map.release() < *release)?;
-        let noting = map.nodes().keys().map(|node| self.have_noted(*node, release));
+        let noting = map.nodes().keys().map(|node| self.require_release(*node, release));
         match try_join_all(noting).await {
             Ok(_) => Some(release),
             Err(why) => {
@@ -45,21 +44,21 @@ impl Inner {
     /// Returns the release that every node of the map runs at least, if all are connected.
     fn release_of_all(&self, map: &Meta) -> Option<Release> {
         let release = |node: &NodeId| {
-            if *node == self.me() {
-                return Some(facts::release());
+            if *node == self.ctx.me() {
+                return Some(own_release());
             }
-            let peer = self.transport().peer(*node).filter(Peer::is_connected)?;
+            let peer = self.ctx.transport().peer(*node).filter(Peer::is_connected)?;
             Release::of(&peer.announced()?.build)
         };
         let releases: Option<Vec<_>> = map.nodes().keys().map(release).collect();
         releases?.into_iter().min()
     }
 
-    async fn have_noted(&self, node: NodeId, release: Release) -> Result<(), String> {
-        if node == self.me() {
-            return self.note_need(release).await.map_err(|error| error.to_string());
+    async fn require_release(&self, node: NodeId, release: Release) -> Result<(), String> {
+        if node == self.ctx.me() {
+            return self.record_release(release).await.map_err(|error| error.to_string());
         }
-        let peer = self.transport().peer(node).ok_or_else(|| format!("{node} is no peer"))?;
+        let peer = self.ctx.transport().peer(node).ok_or_else(|| format!("{node} is no peer"))?;
         let asked = peer.request(Kind::Need, GroupId::default(), encode(release));
         let waiting = asked.map_err(|error| error.to_string())?;
         match timeout(limits::BOOTSTRAP_TIMEOUT, waiting).await {
@@ -69,27 +68,27 @@ impl Inner {
     }
 
     /// Notes for the leader of the meta shard what the data here needs.
-    pub(super) async fn need_for_peer(self: &Arc<Self>, body: Bytes) -> Result<Bytes, Refused> {
+    pub(crate) async fn handle_need(&self, body: Bytes) -> Result<Bytes, Refused> {
         let release = decode(body)?;
-        let noted = self.note_need(release).await;
+        let noted = self.record_release(release).await;
         noted
             .map(|()| Bytes::new())
             .map_err(|error| Refused::new(Reason::NotNow, error.to_string()))
     }
 
-    async fn note_need(&self, release: Release) -> io::Result<()> {
-        let noted = self.directory.need(release).await;
+    async fn record_release(&self, release: Release) -> io::Result<()> {
+        let noted = self.ctx.directory.need(release).await;
         if let Err(error) = &noted
             && !is_passing(error)
         {
-            self.fail(format!("the identity cannot be written: {error}"));
+            self.ctx.tasks.fail(format!("the identity cannot be written: {error}"));
         }
         noted
     }
 }
 
-/// Turns away a node of a release that could not read what is in the logs by now.
-pub(super) fn check_release(map: &Meta, build: &str) -> Result<(), Refusal> {
+/// Rejects a node whose release is too old to read the logs.
+pub(crate) fn check_release(map: &Meta, build: &str) -> Result<(), Refusal> {
     let needed = map.release();
     if needed <= Release::of(build).unwrap_or_default() {
         return Ok(());

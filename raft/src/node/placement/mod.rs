@@ -1,4 +1,6 @@
-//! Where the replicas of a new cluster go, and who should lead what.
+//! Replica placement, as pure functions. [`place`] lays out a new cluster; the result goes into the
+//! map, so it may differ between releases. [`policy`] decides later moves, and [`plan`] previews
+//! them.
 //!
 //! ```text
 //!   3 nodes, 6 shards        first   second  third
@@ -6,26 +8,17 @@
 //!     s1                       2       3       1          s0 -> 2
 //!     s2                       3       2       1          s3 -> 3
 //!     s3                       1       3       2          s6 -> 2
-//!     ...
 //! ```
 //!
-//! The first replica of a shard is its preferred leader; if its node is down, the first whose node
-//! is up. Every shard costs its leader most, so what is spread is who leads, also after a death:
+//! The first replica that is up should lead. Leading costs most, so leaders are spread: no node
+//! leads more than one shard above another, with all nodes up or any one down.
 //!
-//! - *First*: shards go round the nodes, so no node leads more than one shard above another.
-//! - *Second*: the shards that a node leads go, one by one, to whichever other node leads fewest
-//!   without it. Before the first is given away the others differ by at most one, and giving to the
-//!   least keeps it so: with any one node down, too, no node leads more than one shard above
-//!   another.
-//! - *The rest*: to whichever nodes have the fewest replicas so far. Where there are hardly more
-//!   shards than nodes, few nodes are the second of many shards, and nothing is left to make up for
-//!   it: with up to nine nodes, one may have some replicas more than another (a test says how many).
+//! - *First*: round robin.
+//! - *Second*: each shard of a node goes to the other node that would lead the fewest without it.
+//! - *The rest*: to the nodes with the fewest replicas. With few shards per node the counts can be
+//!   somewhat uneven; a test says by how much.
 //!
-//! The meta shard has a replica on every node (D8). A cluster of one node has one replica of each shard,
-//! and [`policy`] gives it more once there are nodes for them.
-//!
-//! The result is written into the map as it is. So this may change in any release: it shapes new
-//! clusters alone. Where replicas go later is up to [`policy`].
+//! The meta shard has a replica on every node (D8). A single node has one replica of each shard.
 
 use std::ops::RangeInclusive;
 

@@ -1,5 +1,4 @@
-//! What would come of a request, before anything is done: the policy run to its end on a copy of the
-//! map, as if each change were made at once.
+//! Dry runs: the policy is run to its end on a copy of the map, as if each change were instant.
 
 use super::policy::{self, BlockedReplica, ClusterState};
 use crate::command::membership::{Decision, MembershipChange, Request};
@@ -75,8 +74,7 @@ pub(in crate::node) fn plan(
     let blocked =
         blocked.map(|BlockedReplica { shard, why, wants_node }| Blocked { shard, why, wants_node });
     let blocked = match request {
-        // These take nothing from any shard: what stands still does so with or without them, and a new
-        // node may be just what it waits for.
+        // These remove no replica, and a new node may be just what a stalled shard needs.
         Request::Add { .. } | Request::Undrain { .. } | Request::Pause | Request::Resume => {
             Vec::new()
         }
@@ -211,7 +209,7 @@ fn change(
     }
 }
 
-/// Has the policy decide until nothing is left to do.
+/// Runs the policy until nothing is left to do.
 fn run(mut map: Meta, cluster_state: &ClusterState) -> (Vec<PlannedChange>, Vec<BlockedReplica>) {
     let mut changes = Vec::new();
     map = finish_changes(map);

@@ -35,8 +35,7 @@ use crate::types::{NodeId, ReplicaId, ShardId};
 
 /// Voters of the meta shard where there are nodes enough.
 const META_VOTERS_MAX: usize = 5;
-/// Voters of the meta shard otherwise, and replicas of any other shard at least, where there are as many
-/// nodes.
+/// The fewest replicas of a shard, and voters of the meta shard, given enough nodes.
 const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
 
 /// What to do next.
@@ -98,8 +97,7 @@ pub(in crate::node) fn next(map: &Meta, cluster_state: &ClusterState) -> Next {
     Next { decision, stuck }
 }
 
-/// Says why a node that is active has no more replicas, though others have two more, if that is for want
-/// of room on its disk, or of replicas that run.
+/// Says why an active node stays short of replicas: its disk is full, or some do not run.
 pub(in crate::node) fn held_up(
     map: &Meta,
     cluster_state: &ClusterState,
@@ -354,9 +352,8 @@ impl<'a> View<'a> {
         None
     }
 
-    /// Gives a shard to another leader where one node is to lead two more than another, if need be
-    /// by way of others: from the node that is to lead most, over shards that their leader shares
-    /// with the next node, to one that leads too few. The last of these shards goes first.
+    /// Evens out preferred leaders that differ by two, if necessary along a chain of shards from
+    /// the busiest node to an idle one. The last shard of the chain moves first.
     fn even_out_leaders(&self) -> Option<Decision> {
         let active = self.map.nodes().keys().copied().filter(|node| self.is_active(*node));
         let mut leads: BTreeMap<NodeId, usize> = active.map(|node| (node, 0)).collect();

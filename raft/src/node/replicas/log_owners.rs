@@ -21,7 +21,7 @@
 //! 3. A replica that is over never opens again. It had promised not to elect who lacks what it had, and
 //!    with its log erased it would.
 //!
-//! The file is a [`super::record`]: `count u16 | (group u64 | replica u64 | over u8) ...`.
+//! The file is a [`Record`]: `count u16 | (group u64 | replica u64 | over u8) ...`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,9 +30,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, BytesMut};
 
-use super::Inner;
-use super::record::{Record, RecordError};
+use super::Replicas;
 use crate::disk::Disk;
+use crate::node::directory::record::{Record, RecordError};
 use crate::transport::wire::{Malformed, end, take_flag};
 use crate::types::{GroupId, ReplicaId};
 
@@ -42,7 +42,7 @@ const ADVICE: &str =
 
 /// The replica that each group's log here is of, or was of last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct LogOwners {
+pub(crate) struct LogOwners {
     held: BTreeMap<GroupId, LogOwner>,
     /// The groups of which a replica is being opened: what it reads must not be erased.
     opening: BTreeSet<GroupId>,
@@ -57,7 +57,7 @@ struct LogOwner {
 
 /// What a replica finds that is about to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+enum Found {
     /// Its own log, or none yet.
     Own,
     /// That of one that was here before it.
@@ -68,7 +68,7 @@ pub(super) enum Found {
 
 impl LogOwners {
     /// Reads the file. Nothing is there in a new directory.
-    pub(super) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, RecordError> {
+    pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, RecordError> {
         let Some(mut body) = RECORD.read(disk, directory, ADVICE)? else {
             return Ok(Self::default());
         };
@@ -90,7 +90,7 @@ impl LogOwners {
     }
 
     /// Says whose log `replica` finds under its group's name.
-    pub(super) fn find(&self, group: GroupId, replica: ReplicaId) -> Found {
+    fn find(&self, group: GroupId, replica: ReplicaId) -> Found {
         match self.held.get(&group) {
             // A directory of a build without this file holds first replicas alone.
             None => Found::Own,
@@ -113,11 +113,14 @@ impl LogOwners {
     }
 }
 
-impl Inner {
-    /// Makes sure that the group's log and snapshots here are `replica`'s, or empty, until
-    /// [`Inner::opened`]. Returns `false` if they are those of a later one: then the map that lists
-    /// `replica` is out of date.
-    pub(super) async fn hold(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
+impl Replicas {
+    /// Ensures that the group's log and snapshots are `replica`'s or empty, and protects them until
+    /// [`Self::finish_opening`]. `false`: they are a later replica's, so the map is stale.
+    pub(crate) async fn begin_opening(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> io::Result<bool> {
         let mut log_owners = self.log_owners.lock().await;
         match log_owners.find(group, replica) {
             Found::Own => {}
@@ -125,13 +128,13 @@ impl Inner {
             Found::Newer => return Ok(false),
         }
         let held = LogOwner { replica, is_over: false };
-        self.note(&mut log_owners, group, held).await?;
+        self.set_owner(&mut log_owners, group, held).await?;
         log_owners.opening.insert(group);
         Ok(true)
     }
 
-    /// Notes, durably, whose the group's log is from here on, or that it is nobody's any more.
-    async fn note(
+    /// Records the owner of a group's log, durably.
+    async fn set_owner(
         &self,
         log_owners: &mut LogOwners,
         group: GroupId,
@@ -142,7 +145,7 @@ impl Inner {
             return Ok(());
         }
         let written = next.clone();
-        let writing = self.directory.write(move |directory| {
+        let writing = self.ctx.directory.write(move |directory| {
             let (disk, path) = directory.place();
             written.save(disk, path)
         });
@@ -151,27 +154,28 @@ impl Inner {
         Ok(())
     }
 
-    /// Notes that a replica was opened, or could not be.
-    pub(super) async fn opened(&self, group: GroupId) {
+    pub(crate) async fn finish_opening(&self, group: GroupId) {
         self.log_owners.lock().await.opening.remove(&group);
     }
 
-    /// Erases what is here of groups that have no replica here. The caller has made sure that the map
-    /// is new: an old one might not know yet what is here.
-    pub(super) async fn erase_unlisted(&self) -> io::Result<()> {
+    /// Erases the data of groups without a replica here. The map must be known to be current.
+    pub(crate) async fn erase_unlisted(&self) -> io::Result<()> {
         let mut log_owners = self.log_owners.lock().await;
         for (group, held) in log_owners.held.clone() {
-            let is_used = self.shard_of(group).is_some() || log_owners.opening.contains(&group);
-            if !is_used && !self.table().lists(group, held.replica) && self.has_any(group).await? {
+            let is_used = self.of_group(group).is_some() || log_owners.opening.contains(&group);
+            if !is_used
+                && !self.ctx.table().lists(group, held.replica)
+                && self.has_any(group).await?
+            {
                 self.erase(&mut log_owners, group).await?;
             }
         }
         Ok(())
     }
 
-    /// Whether anything is here of groups that have no replica here.
-    pub(super) async fn has_leftovers(&self) -> bool {
-        let (held, table) = (self.log_owners.lock().await.held.clone(), self.table());
+    /// Whether data is left of groups without a replica here.
+    pub(crate) async fn has_leftovers(&self) -> bool {
+        let (held, table) = (self.log_owners.lock().await.held.clone(), self.ctx.table());
         for (group, held) in held {
             // A disk that does not answer may have some.
             if !table.lists(group, held.replica) && self.has_any(group).await.unwrap_or(true) {
@@ -182,24 +186,23 @@ impl Inner {
     }
 
     async fn has_any(&self, group: GroupId) -> io::Result<bool> {
-        let state = self.directory.wal().group(group).state();
-        let store = Arc::clone(&self.seams.snapshots);
+        let state = self.ctx.directory.wal().group(group).state();
+        let store = Arc::clone(&self.ctx.seams.snapshots);
         let listed = store.thread().run(move || store.list(group)).await?;
         Ok(state.last.is_some() || state.purged.is_some() || !listed.is_empty())
     }
 
-    /// Ends the replica that the group had here: its snapshots are erased, and its log but for the
-    /// vote.
+    /// Erases a former replica's snapshots and log, except for its vote.
     async fn erase(&self, log_owners: &mut LogOwners, group: GroupId) -> io::Result<()> {
         tracing::info!(%group, "what a former replica had here is erased");
-        // Noted first: a crash half-way must not leave it a name to open under, and half a log.
+        // Recorded first, so that a crash cannot leave half a log that may be opened.
         if let Some(held) = log_owners.held.get(&group) {
             let over = LogOwner { is_over: true, ..*held };
-            self.note(log_owners, group, over).await?;
+            self.set_owner(log_owners, group, over).await?;
         }
         // The log first: without it the snapshots are only what was committed long ago.
-        self.directory.wal().drop_group(group).await?;
-        let store = Arc::clone(&self.seams.snapshots);
+        self.ctx.directory.wal().drop_group(group).await?;
+        let store = Arc::clone(&self.ctx.seams.snapshots);
         let thread = store.thread();
         let remove = move || {
             store.list(group)?.into_iter().try_for_each(|position| store.remove(group, position))

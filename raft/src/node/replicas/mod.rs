@@ -1,41 +1,54 @@
-//! Opening and closing the replicas of a node.
+//! The replicas on this node. [`Replicas`] owns them and their shared resources. Other parts look
+//! them up here; only [`super::membership`] opens and closes them.
 //!
-//! A replica has one log for ever, and two replicas on one log would vote twice. So each group is
-//! opened by one alone: the meta shard's by whoever holds `joined`, every other by the one task
-//! that follows the map.
+//! Two replicas on one log would vote twice, so each group has a single opener: the holder of the
+//! join lock for the meta shard, and the task that follows the map for all others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
-use super::follow::{self, Place};
-use super::routing::RoutingTable;
-use super::{Inner, controller, members};
-use crate::runtime;
+use futures_util::future::join_all;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, MissedTickBehavior, timeout_at};
+
+use super::api::Refusal;
+use super::context::Context;
+use super::within;
+use crate::limits;
+use crate::shard::capacity::Capacity;
+use crate::shard::compaction::SnapshotQueue;
+use crate::shard::log_time::Samples;
 use crate::shard::network::Network;
+use crate::shard::pacer::Pacer;
 use crate::shard::snapshots::{Found, OpenError, ShardSnapshots};
 use crate::shard::time::ShardTime;
 use crate::shard::{Parts, Shard, ShardError, fetch};
-use crate::types::{GroupId, ReplicaId, ShardId};
+use crate::transport::bootstrap::Claim;
+use crate::types::{GroupId, NodeId, ReplicaId, ShardId};
+
+mod log_owners;
+mod memory;
+pub mod snapshot;
+
+pub(super) use log_owners::LogOwners;
 
 /// Time until peers are asked again for a snapshot.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time until a replica that the disk did not give up is asked for again, at first.
+/// The first pause before opening is retried after a disk error.
 const REOPEN_PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The longest such time.
 const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Why a replica is not open.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotOpen {
-    /// What it has on disk could not be had.
     #[error(transparent)]
     Storage(#[from] OpenError),
     /// The log here is of a later replica of this node than the map has: a newer map will say so.
     #[error("the map is older than the log")]
     OldMap,
-    /// It would not start from that: nor would it the next time.
+    /// Retrying would not help.
     #[error(
         "{0}; start the node again, and if that does not help, start a new one on an empty \
          directory and replace this one"
@@ -43,85 +56,154 @@ pub(super) enum NotOpen {
     Shard(#[from] ShardError),
 }
 
-impl Inner {
-    /// Takes the place that the node was claimed for, unless it has. To its end, whoever waits.
-    pub(super) async fn join(self: &Arc<Self>) -> Result<(), String> {
-        let inner = Arc::clone(self);
-        let joining =
-            self.to_the_end(async move { inner.take_place(&mut *inner.joined.lock().await).await });
-        joining.await.unwrap_or_else(|| Err("this node is stopping".into()))
-    }
+/// A replica that this node should have.
+#[derive(Clone, Debug)]
+pub(super) struct Assignment {
+    pub(super) group: GroupId,
+    pub(super) me: ReplicaId,
+    /// All replicas of the group.
+    pub(super) replicas: Vec<ReplicaId>,
+}
 
-    /// Knows its peers, opens its replica of the meta shard, and follows the map. The caller holds
-    /// `joined`.
-    pub(super) async fn take_place(self: &Arc<Self>, joined: &mut bool) -> Result<(), String> {
-        if *joined {
-            return Ok(());
+impl Assignment {
+    /// Returns this node's place in the meta shard of the cluster that it was claimed for.
+    pub(super) fn in_meta(claim: &Claim) -> Self {
+        Self {
+            group: GroupId::first(ShardId::META),
+            me: ReplicaId::in_meta(claim.node),
+            replicas: claim.nodes.iter().map(|(node, _)| ReplicaId::in_meta(*node)).collect(),
         }
-        let claim = self.directory.claimed();
-        let claim = claim.ok_or("this node is claimed no more: it was released meanwhile")?;
-        let peers: BTreeMap<_, _> =
-            claim.nodes.iter().filter(|(node, _)| *node != claim.node).cloned().collect();
-        self.transport().set_peers(&peers);
-        let place = Place::in_meta(&claim);
-        let opened = self.open(&place).await.map_err(|error| error.to_string())?;
-        *joined = true;
-        tracing::info!(cluster = %claim.cluster, node = %claim.node, "this node has joined");
-        if let Some(shard) = opened {
-            self.follow(&shard);
-            return Ok(());
+    }
+}
+
+/// The replicas on this node, and the resources that they share.
+pub(super) struct Replicas {
+    ctx: Arc<Context>,
+    shards: RwLock<BTreeMap<ShardId, Shard>>,
+    /// Why replicas that should be here are not open.
+    absent: Mutex<BTreeMap<ShardId, String>>,
+    /// Locked while any log is erased.
+    log_owners: tokio::sync::Mutex<LogOwners>,
+    /// Readings of the peers' clocks.
+    samples: Arc<Mutex<Samples>>,
+    reads_wait: Arc<Notify>,
+    pacer: Pacer,
+    /// A permit for each read that may run off the runtimes.
+    long_reads: Arc<Semaphore>,
+    capacity: Capacity,
+    snapshot_queue: SnapshotQueue,
+}
+
+impl Replicas {
+    pub(super) fn new(ctx: Arc<Context>, log_owners: LogOwners) -> Self {
+        Self {
+            shards: RwLock::default(),
+            absent: Mutex::default(),
+            log_owners: tokio::sync::Mutex::new(log_owners),
+            samples: Arc::default(),
+            reads_wait: Arc::default(),
+            pacer: Pacer::default(),
+            long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
+            capacity: Capacity::new(ctx.config.settings.memory_bytes_max),
+            snapshot_queue: SnapshotQueue::default(),
+            ctx,
         }
-        let inner = Arc::clone(self);
-        self.own(runtime::spawn(async move {
-            match inner.repair(&place).await {
-                Ok(shard) => inner.follow(&shard),
-                Err(error) => inner.fail(error.to_string()),
-            }
-        }));
-        Ok(())
     }
 
-    /// Follows the map, for as long as the replica of the meta shard runs, and has it be what it
-    /// should while that replica leads.
-    fn follow(self: &Arc<Self>, meta: &Shard) {
-        meta.own(runtime::spawn(follow::run(Arc::clone(self), meta.clone())));
-        let (inner, shard) = (Arc::clone(self), meta.clone());
-        meta.own(runtime::spawn(async move { members::keep(&inner, &shard).await }));
-        meta.own(runtime::spawn(controller::run(Arc::clone(self), meta.clone())));
+    pub(super) fn get(&self, shard: ShardId) -> Option<Shard> {
+        self.shards.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
     }
 
-    /// Closes the replica of a cluster that was never founded.
-    ///
-    /// The caller holds `joined`. Where it gives up waiting the replica stays listed, so that none
-    /// is opened beside it.
-    pub(super) async fn leave(&self, joined: &mut bool) {
-        for shard in self.shards() {
+    pub(super) fn of_group(&self, group: GroupId) -> Option<Shard> {
+        self.get(group.shard).filter(|shard| shard.group() == group)
+    }
+
+    pub(super) fn all(&self) -> Vec<Shard> {
+        self.shards.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// Returns the shards whose replicas should be here and are not open.
+    pub(super) fn absent_shards(&self) -> Vec<ShardId> {
+        self.absent().keys().copied().collect()
+    }
+
+    pub(super) fn why_absent(&self, shard: ShardId) -> Option<String> {
+        self.absent().get(&shard).cloned()
+    }
+
+    /// Says why this node has no map to route by.
+    pub(super) fn no_replica(&self) -> Refusal {
+        let shard = ShardId::META;
+        if self.ctx.tasks.is_stopping() {
+            return Refusal::Stopping { node: self.ctx.me() };
+        }
+        let Some(member) = self.ctx.directory.member() else { return Refusal::NoCluster };
+        match self.why_absent(shard) {
+            Some(why) => Refusal::Halted { shard, node: member.node, why },
+            None => Refusal::Founding { shard },
+        }
+    }
+
+    /// Returns the shards that hold keys, as far as the map is known.
+    pub(super) fn data_shards(&self) -> Result<Vec<ShardId>, Refusal> {
+        let table = self.ctx.table();
+        if !table.is_known() {
+            return Err(self.no_replica());
+        }
+        let shards = table.meta().shards().keys().copied();
+        Ok(shards.filter(|shard| *shard != ShardId::META).collect())
+    }
+
+    /// Whether the replica leads and a quorum has confirmed that recently.
+    pub(super) fn is_confirmed(&self, shard: &Shard) -> bool {
+        within(shard.confirmed_ms_ago(), 2 * self.ctx.config.settings.election_max)
+    }
+
+    /// Waits until a replica has reads to confirm.
+    pub(super) async fn reads_waiting(&self) {
+        self.reads_wait.notified().await;
+    }
+
+    /// Records a reading of a peer's wall clock.
+    pub(super) fn observe_clock(&self, node: NodeId, wall_ms: u64) {
+        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.observe(node, wall_ms, self.ctx.seams.clock.boottime());
+    }
+
+    /// Sends the heartbeats of all shards together, so that they take one write per peer.
+    pub(super) async fn send_heartbeats(&self) {
+        let mut beat = tokio::time::interval(self.ctx.config.settings.heartbeat);
+        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            beat.tick().await;
+            self.all().iter().for_each(Shard::beat);
+        }
+    }
+
+    /// Waits until the outcome of every local proposal is known, or until `deadline`.
+    pub(super) async fn settled(&self, deadline: Instant) {
+        let shards = self.all();
+        let running = shards.iter().filter(|shard| shard.halted().is_none());
+        if timeout_at(deadline, join_all(running.map(Shard::settled))).await.is_err() {
+            tracing::warn!("what became of some writes was unknown at the end");
+        }
+    }
+
+    /// Stops all replicas. The meta shard goes first, and with it the task that opens the others.
+    pub(super) async fn stop_all(&self) {
+        let pop = || self.shards.write().unwrap_or_else(PoisonError::into_inner).pop_first();
+        while let Some((_, shard)) = pop() {
             shard.stop().await;
-            self.unlist(shard.group().shard);
         }
-        self.table.send_replace(Arc::default());
-        self.transport().set_peers(&BTreeMap::new());
-        *joined = false;
     }
 
-    /// Returns whether any replica here has voted or holds any log.
-    pub(super) fn has_raft_state(&self) -> bool {
-        let wal = self.directory.wal();
-        wal.groups().into_iter().any(|group| {
-            let state = wal.group(group).state();
-            state.vote.is_some() || state.last.is_some()
-        })
-    }
-
-    /// Opens a replica, if need be once a peer has helped out with a snapshot.
-    ///
-    /// A disk that does not answer is asked again until it does, for as long as the map has the
-    /// replica here; what no retry heals is noted once. `None`: it is not open and will not be.
-    pub(super) async fn open_or_repair(&self, place: &Place) -> Option<Shard> {
-        let Place { group, me, .. } = *place;
+    /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried while the map
+    /// lists it here. `None`: it will not open.
+    pub(super) async fn open_or_repair(&self, assignment: &Assignment) -> Option<Shard> {
+        let Assignment { group, me, .. } = *assignment;
         let mut pause = REOPEN_PAUSE_MIN;
         loop {
-            let why = match self.open_once(place).await {
+            let why = match self.open_once(assignment).await {
                 Ok(shard) => return Some(shard),
                 Err(NotOpen::Storage(OpenError::Io { source, .. })) => source.to_string(),
                 Err(error @ NotOpen::OldMap) => error.to_string(),
@@ -134,7 +216,7 @@ impl Inner {
             tracing::warn!(%group, %why, "the replica cannot be opened yet");
             let note = format!("cannot be opened yet: {why}; check the disk; it is tried again");
             self.absent().insert(group.shard, note);
-            if tokio::time::timeout(pause, self.unlisted(group, me)).await.is_ok() {
+            if tokio::time::timeout(pause, self.ctx.until_unlisted(group, me)).await.is_ok() {
                 self.absent().remove(&group.shard);
                 return None;
             }
@@ -142,62 +224,43 @@ impl Inner {
         }
     }
 
-    /// Waits until the map has no such replica.
-    pub(super) async fn unlisted(&self, group: GroupId, replica: ReplicaId) {
-        let mut tables = self.table.subscribe();
-        let unlisted = tables.wait_for(|table| !table.lists(group, replica)).await;
-        unlisted.expect("the node keeps the sending end");
-    }
-
-    async fn open_once(&self, place: &Place) -> Result<Shard, NotOpen> {
-        match self.open(place).await? {
+    async fn open_once(&self, assignment: &Assignment) -> Result<Shard, NotOpen> {
+        match self.open(assignment).await? {
             Some(shard) => Ok(shard),
-            None => self.repair(place).await,
+            None => self.repair(assignment).await,
         }
     }
 
-    /// Stops a replica that the map no longer has here. What it has on disk is erased once the map
-    /// is known to be new.
+    /// Stops a replica. It stays listed until it has stopped, so that a cancelled call cannot let a
+    /// second one open on the same log.
     pub(super) async fn close(&self, shard: &Shard) {
-        let group = shard.group();
-        tracing::info!(%group, me = %shard.me(), "the map has no such replica here any more");
         shard.stop().await;
-        self.unlist(group.shard);
+        self.shards.write().unwrap_or_else(PoisonError::into_inner).remove(&shard.group().shard);
     }
 
-    /// Returns why replicas that should be here are not open.
-    pub(super) fn absent(&self) -> MutexGuard<'_, BTreeMap<ShardId, String>> {
+    fn absent(&self) -> MutexGuard<'_, BTreeMap<ShardId, String>> {
         self.absent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes a table.
-    pub(super) fn publish(&self, table: RoutingTable) {
-        self.capacity.set_policy(table.meta().eviction());
-        self.table.send_replace(Arc::new(table));
-    }
-
-    fn list(&self, shard: Shard) {
+    fn insert(&self, shard: Shard) {
         let id = shard.group().shard;
         self.absent().remove(&id);
         self.shards.write().unwrap_or_else(PoisonError::into_inner).insert(id, shard);
     }
 
-    fn unlist(&self, shard: ShardId) {
-        self.shards.write().unwrap_or_else(PoisonError::into_inner).remove(&shard);
-    }
-
     /// Fetches a snapshot from whichever peer has one, then opens the replica.
-    async fn repair(&self, place: &Place) -> Result<Shard, NotOpen> {
-        let group = place.group;
-        let log = self.directory.wal().group(group);
-        let snapshots = ShardSnapshots::new(group, Arc::clone(&self.seams.snapshots), log.clone());
-        while group.shard == ShardId::META || self.table().lists(group, place.me) {
-            for to in place.replicas.iter().filter(|replica| **replica != place.me) {
-                let Some(peer) = self.transport().peer(to.node()) else { continue };
+    pub(super) async fn repair(&self, assignment: &Assignment) -> Result<Shard, NotOpen> {
+        let group = assignment.group;
+        let log = self.ctx.directory.wal().group(group);
+        let snapshots =
+            ShardSnapshots::new(group, Arc::clone(&self.ctx.seams.snapshots), log.clone());
+        while group.shard == ShardId::META || self.ctx.table().lists(group, assignment.me) {
+            for to in assignment.replicas.iter().filter(|replica| **replica != assignment.me) {
+                let Some(peer) = self.ctx.transport().peer(to.node()) else { continue };
                 match fetch::fetch(&snapshots, &peer, *to, log.state().purged).await {
                     Ok(position) => {
                         tracing::warn!(%group, %position, from = %peer.node(), "snapshot fetched");
-                        if let Some(shard) = self.open(place).await? {
+                        if let Some(shard) = self.open(assignment).await? {
                             return Ok(shard);
                         }
                     }
@@ -212,27 +275,27 @@ impl Inner {
     }
 
     /// Opens a replica. `None`: its snapshots are gone.
-    async fn open(&self, place: &Place) -> Result<Option<Shard>, NotOpen> {
-        let Place { group, me, .. } = *place;
-        // Of the meta shard a node has one replica for life.
+    pub(super) async fn open(&self, assignment: &Assignment) -> Result<Option<Shard>, NotOpen> {
+        let Assignment { group, me, .. } = *assignment;
+        // A node keeps one replica of the meta shard for life.
         if group.shard == ShardId::META {
-            return self.open_own(place).await;
+            return self.open_shard(assignment).await;
         }
-        let is_own = self.hold(group, me).await;
+        let is_own = self.begin_opening(group, me).await;
         if !is_own.map_err(|source| OpenError::Io { group, source })? {
             return Err(NotOpen::OldMap);
         }
-        let opened = self.open_own(place).await;
-        self.opened(group).await;
+        let opened = self.open_shard(assignment).await;
+        self.finish_opening(group).await;
         opened
     }
 
     /// Opens a replica whose log is known to be its own.
-    async fn open_own(&self, place: &Place) -> Result<Option<Shard>, NotOpen> {
-        let Place { group, me, .. } = *place;
-        let wal = self.directory.wal();
+    async fn open_shard(&self, assignment: &Assignment) -> Result<Option<Shard>, NotOpen> {
+        let Assignment { group, me, .. } = *assignment;
+        let wal = self.ctx.directory.wal();
         let log = wal.group(group);
-        let store = Arc::clone(&self.seams.snapshots);
+        let store = Arc::clone(&self.ctx.seams.snapshots);
         let snapshots = ShardSnapshots::new(group, store, log.clone());
         let content = match snapshots.open(&self.snapshot_queue).await? {
             Found::Content(content) => *content,
@@ -243,35 +306,40 @@ impl Inner {
                 return Ok(None);
             }
         };
-        let clock = Arc::clone(&self.seams.clock);
+        let clock = Arc::clone(&self.ctx.seams.clock);
         let time = ShardTime::new(me.node(), clock, Arc::clone(&self.samples));
         time.observe_applied(content.state.now());
-        let directory = Arc::clone(&self.directory);
+        let directory = Arc::clone(&self.ctx.directory);
         let condemn = Arc::new(move |node| directory.condemn(node));
-        let network = Network::new(self.transport().clone(), group, me, condemn);
+        let network = Network::new(self.ctx.transport().clone(), group, me, condemn);
         let (time, pressure) = (Arc::new(time), wal.pressure());
         let parts = Parts {
             group,
             me,
-            timers: self.config.settings.timers(),
+            timers: self.ctx.config.settings.timers(),
             log,
             snapshots,
             content,
             network,
             time,
-            promised: self.directory.lease(),
+            promised: self.ctx.directory.lease(),
             reads_wait: Arc::clone(&self.reads_wait),
             pressure,
             pacer: self.pacer.clone(),
             long_reads: Arc::clone(&self.long_reads),
             turns: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
-            history_bytes_max: self.history_bytes_max(),
+            history_bytes_max: self.ctx.table().history_bytes_max(),
         };
         let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));
-        let shard = self.seams.threads.spawning_on(thread, opening).await?;
-        self.list(shard.clone());
+        let shard = self.ctx.seams.threads.spawning_on(thread, opening).await?;
+        self.insert(shard.clone());
         tracing::info!(%group, %me, "replica open");
         Ok(Some(shard))
+    }
+
+    #[cfg(test)]
+    pub(super) fn queues(&self) -> (&SnapshotQueue, &Semaphore) {
+        (&self.snapshot_queue, &self.long_reads)
     }
 }

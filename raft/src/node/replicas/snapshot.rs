@@ -1,8 +1,9 @@
-//! An operator's wish: a snapshot of the replica here, now.
+//! Snapshots and state hashes of local replicas, at an operator's request.
 
 use tokio::time::{Instant, timeout_at};
 
-use super::Node;
+use crate::node::Node;
+use crate::node::api::ShardHash;
 use crate::types::{LogPosition, ShardId};
 
 /// Why no snapshot is known to have been taken. The earlier ones stand as they were.
@@ -52,14 +53,13 @@ pub enum SnapshotFailure {
 }
 
 impl Node {
-    /// Takes a snapshot of the replica here, and lets the log below it go. Returns the last entry
-    /// that it covers.
+    /// Snapshots the local replica and compacts its log. Returns the last entry covered.
     pub async fn snapshot(
         &self,
         shard: ShardId,
         deadline: Instant,
     ) -> Result<LogPosition, SnapshotFailure> {
-        let replica = self.inner.shard(shard).ok_or(SnapshotFailure::NoReplica { shard })?;
+        let replica = self.inner.replicas.get(shard).ok_or(SnapshotFailure::NoReplica { shard })?;
         if replica.content().position.is_none() {
             return Err(SnapshotFailure::Nothing { shard });
         }
@@ -73,5 +73,16 @@ impl Node {
             Err(_elapsed) if asked.has_begun() => Err(SnapshotFailure::Unfinished { shard }),
             Err(_elapsed) => Err(SnapshotFailure::Waiting { shard }),
         }
+    }
+
+    /// Returns the hash of the state of the replica here, if there is one.
+    pub async fn hash(&self, shard: ShardId) -> Option<ShardHash> {
+        let content = self.inner.replicas.get(shard)?.content().clone();
+        let thread = self.inner.ctx.seams.snapshots.thread();
+        let hashed = thread.run(move || {
+            let applied = content.position;
+            Ok::<_, std::io::Error>(ShardHash { shard, applied, hash: content.state.hash() })
+        });
+        hashed.await.ok()
     }
 }

@@ -30,7 +30,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::Inner;
+use super::Router;
 use crate::mutant::Mutant;
 use crate::shard::Shard;
 use crate::shard::confirm::QuorumCheck;
@@ -60,22 +60,23 @@ struct Question {
 }
 
 /// Confirms until the node stops.
-pub(super) async fn run(inner: Arc<Inner>) {
+pub(crate) async fn run(router: Arc<Router>) {
     let mut late: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
     let mut quickest: Option<(NodeId, Instant)> = None;
     loop {
         tokio::select! {
             biased;
             Some(()) = late.next() => continue,
-            () = inner.reads_wait.notified() => {}
+            () = router.replicas.reads_waiting() => {}
         }
-        let taken: Vec<ReadBatch> = inner.shards().iter().filter_map(Shard::take_reads).collect();
+        let taken: Vec<ReadBatch> =
+            router.replicas.all().iter().filter_map(Shard::take_reads).collect();
         if taken.is_empty() {
             continue;
         }
-        let mut round = Round::new(&inner, taken);
+        let mut round = Round::new(&router, taken);
         {
-            let mut settling = pin!(round.ask(&inner, &mut quickest));
+            let mut settling = pin!(round.ask(&router, &mut quickest));
             loop {
                 tokio::select! {
                     biased;
@@ -109,8 +110,8 @@ struct Round {
 }
 
 impl Round {
-    fn new(inner: &Inner, taken: Vec<ReadBatch>) -> Self {
-        let deadline = Instant::now() + inner.config.settings.timers().answer();
+    fn new(router: &Router, taken: Vec<ReadBatch>) -> Self {
+        let deadline = Instant::now() + router.ctx.config.settings.timers().answer();
         let answers = FuturesUnordered::new();
         let mut round = Self {
             undecided: BTreeMap::new(),
@@ -136,26 +137,26 @@ impl Round {
     }
 
     /// Asks the quickest peer if it is enough, and else all. Waits for as long as the next round may be held up.
-    async fn ask(&mut self, inner: &Inner, quickest: &mut Option<(NodeId, Instant)>) {
+    async fn ask(&mut self, router: &Router, quickest: &mut Option<(NodeId, Instant)>) {
         let began = Instant::now();
         if let Some((node, since)) = *quickest
             && began < since + QUICKEST_STANDS
             && self.undecided.values().all(|(_, check)| check.needs_only(node))
         {
-            self.send(inner, |to| to == node);
+            self.send(router, |to| to == node);
             self.settle(began + HEDGE_DELAY).await;
             if self.undecided.is_empty() {
                 return;
             }
         }
-        self.send(inner, |_| true);
+        self.send(router, |_| true);
         self.settle(began + ROUND_HOLD).await;
         *quickest = self.confirmed_by.map(|node| (node, began));
     }
 
-    fn send(&mut self, inner: &Inner, to: impl Fn(NodeId) -> bool) {
+    fn send(&mut self, router: &Router, to: impl Fn(NodeId) -> bool) {
         for (node, questions) in self.unsent.extract_if(.., |node, _| to(*node)) {
-            let asked = inner.transport().peer(node).and_then(|peer| {
+            let asked = router.ctx.transport().peer(node).and_then(|peer| {
                 peer.request(Kind::Confirm, GroupId::default(), encode(&questions)).ok()
             });
             // Who cannot be asked says nothing.
@@ -224,16 +225,17 @@ async fn answer(
     (questions, waiting.await)
 }
 
-impl Inner {
+impl Router {
     /// Answers a leader that asks whether this node has voted for anyone above it.
-    pub(super) fn confirms(&self, body: Bytes) -> Result<Bytes, Malformed> {
+    pub(crate) fn handle_confirm(&self, body: Bytes) -> Result<Bytes, Malformed> {
         let questions = decode(body)?;
         let mut answer = BytesMut::with_capacity(3 + questions.len());
         answer.put_u8(VERSION);
         answer.put_u16(count(questions.len()));
         for Question { group, to, term } in questions {
             let vote = Vote { term, committed: true };
-            let confirms = self.shard_of(group).is_some_and(|shard| shard.confirms(to, vote));
+            let confirms =
+                self.replicas.of_group(group).is_some_and(|shard| shard.confirms(to, vote));
             answer.put_u8(confirms.into());
         }
         Ok(answer.freeze())

@@ -1,43 +1,52 @@
-//! What any node asks of the meta shard: how new the cluster's map is, and to change it.
+//! Request routing. [`Router::serve`] takes an operation to the leader of its shard, here or on a
+//! peer. The router keeps no state between requests; [`confirm`] batches the quorum checks of
+//! reads.
 //!
-//! ```text
-//!   this node                            leader of shard 0
-//!   wait_for_newest_map  --------------> version, confirmed by a majority
-//!   change_map           -- command ---> version, whether it changed anything
-//!        |                                  |
-//!        '--- waits until the table here is as new <--- replicated as any other command
-//! ```
+//! This file has the requests to the meta shard. They return once the local table has caught up.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
 
-use super::Inner;
-use super::api::{Answer, NodeFacts, Operation, Refusal, RequestError, Route};
-use super::routing::RoutingTable;
+use super::api::{Answer, Operation, Refusal, RequestError, Route};
+use super::context::Context;
+use super::leaders::Leaders;
+use super::replicas::Replicas;
 use crate::command::Command;
 use crate::command::meta::MetaCommand;
-use crate::types::{Epoch, ShardId};
+use crate::limits;
+use crate::transport::frame::{Reason, Refused};
+use crate::types::{Epoch, GroupId, Release, ShardId};
 
-/// Time between two looks at what the others have told.
-const TOLD_LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a change of settings waits for nodes that do not have it yet.
-const TOLD_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) mod confirm;
+pub(super) mod forward;
+mod router;
+mod serve_local;
 
-impl Inner {
+/// Takes requests to the shards that serve them.
+pub(super) struct Router {
+    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
+    leaders: Arc<Leaders>,
+}
+
+impl Router {
+    pub(super) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>, leaders: Arc<Leaders>) -> Self {
+        Self { ctx, replicas, leaders }
+    }
+
     /// Waits until this node's map is at least what the meta shard had when this was called.
     pub(super) async fn wait_for_newest_map(&self, deadline: Instant) -> Result<(), String> {
         let asked = self.ask_meta(&Operation::MapVersion, deadline).await;
         let (version, _) = asked.map_err(|error| error.to_string())?;
-        if self.has_map(version, deadline).await {
+        if self.wait_for_map(version, deadline).await {
             return Ok(());
         }
         Err(format!("version {version} of the map has not come here yet"))
     }
 
-    /// Has the meta shard change the map, and waits until this node knows. Returns the version that
-    /// it is of then, and whether the command changed anything.
+    /// Changes the map and waits for the local table. Returns the version, and whether it changed.
     pub(super) async fn change_map(
         &self,
         command: MetaCommand,
@@ -45,53 +54,12 @@ impl Inner {
     ) -> Result<(Epoch, bool), RequestError> {
         let change = Operation::Change { shard: ShardId::META, command: Command::Meta(command) };
         let (version, changed) = self.ask_meta(&change, deadline).await?;
-        // What was changed is changed, whether this node has heard of it in time or not.
-        self.has_map(version, deadline).await;
+        // The change stands even if the local table does not catch up in time.
+        self.wait_for_map(version, deadline).await;
         Ok((version, changed))
     }
 
-    /// Returns a map that has every change of settings that was acknowledged before.
-    pub(super) async fn newest_settings(
-        &self,
-        deadline: Instant,
-    ) -> Result<Arc<RoutingTable>, RequestError> {
-        let (version, _) = self.ask_meta(&Operation::MapVersion, deadline).await?;
-        if self.has_map(version, deadline).await {
-            return Ok(self.table());
-        }
-        let (shard, node) = (ShardId::META, self.me());
-        Err(RequestError::NotApplied(Refusal::TooStale { shard, node, staleness_ms: None }))
-    }
-
-    /// Changes a setting of the cluster, and gives all nodes a moment to hear of it. Returns whether it changed anything.
-    pub(super) async fn change_settings(
-        &self,
-        command: MetaCommand,
-        deadline: Instant,
-    ) -> Result<bool, RequestError> {
-        self.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
-        let (_, changed) = self.change_map(command, deadline).await?;
-        if changed {
-            self.others_have_map(deadline.min(Instant::now() + TOLD_TIMEOUT)).await;
-        }
-        Ok(changed)
-    }
-
-    /// Waits until all nodes in touch have the map that this one has, as far as they tell each second.
-    async fn others_have_map(&self, deadline: Instant) {
-        let meta = self.shards().into_iter().find(|it| it.group().shard == ShardId::META);
-        let position = meta.and_then(|meta| meta.progress().borrow().position);
-        let wanted = position.map(|position| position.index);
-        let is_behind = |facts: &NodeFacts| {
-            let replica = facts.replicas.iter().find(|it| it.group.shard == ShardId::META);
-            facts.is_fresh() && replica.is_some_and(|it| it.applied < wanted)
-        };
-        while self.node_facts().iter().any(is_behind) && Instant::now() < deadline {
-            sleep(TOLD_LOOK_INTERVAL).await;
-        }
-    }
-
-    async fn ask_meta(
+    pub(super) async fn ask_meta(
         &self,
         operation: &Operation,
         deadline: Instant,
@@ -105,9 +73,44 @@ impl Inner {
     }
 
     /// Waits until this node's map is of `version` or newer. Returns `false` if it is not in time.
-    async fn has_map(&self, version: Epoch, deadline: Instant) -> bool {
-        let mut tables = self.table.subscribe();
+    pub(super) async fn wait_for_map(&self, version: Epoch, deadline: Instant) -> bool {
+        let mut tables = self.ctx.watch_table();
         let known = tables.wait_for(|table| version <= table.version());
         timeout_at(deadline, known).await.is_ok()
+    }
+
+    /// Waits until every node of the cluster understands operations in its log.
+    pub(super) async fn knows_operations(&self, deadline: Instant) -> Result<(), Refusal> {
+        let known = |release: Release| Release::OPERATIONS <= release;
+        if known(self.ctx.table().meta().release()) {
+            return Ok(());
+        }
+        let mut tables = self.ctx.watch_table();
+        let reached = tables.wait_for(|table| known(table.meta().release()));
+        if timeout_at(deadline, reached).await.is_ok_and(|reached| reached.is_ok()) {
+            return Ok(());
+        }
+        Err(if self.ctx.table().is_known() {
+            Refusal::OldRelease
+        } else {
+            self.replicas.no_replica()
+        })
+    }
+
+    /// Serves a request that a peer has forwarded.
+    pub(super) async fn handle_forward(
+        &self,
+        group: GroupId,
+        body: Bytes,
+    ) -> Result<Bytes, Refused> {
+        let (operation, left) = forward::decode_request(body)
+            .map_err(|error| Refused::new(Reason::Malformed, error.to_string()))?;
+        // A shard checks that it owns a key. It cannot see whether a change was meant for another.
+        if let Some(shard) = operation.names().filter(|shard| *shard != group.shard) {
+            let text = format!("a request to shard {shard} came in a frame for {group}");
+            return Err(Refused::new(Reason::Malformed, text));
+        }
+        let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
+        Ok(forward::encode_verdict(&self.serve_forwarded(group, &operation, deadline).await))
     }
 }

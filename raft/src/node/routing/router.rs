@@ -1,59 +1,57 @@
-//! Finds the way of each request: slot, shard, and then here, elsewhere or nowhere.
+//! Routes a request: key to slot to shard to leader.
 //!
 //! ```text
 //!              +--> Here       propose or read            --> answer
 //!   request ---+--> Elsewhere  one frame to the leader    --> its answer, or its refusal
-//!      ^       +--> Nowhere    wait until a leader shows, or a newer table
+//!      ^       +--> Nowhere    wait for a leader, or a newer table
 //!      |                |
 //!      +---- retry -----+   only what was certainly not applied, until the deadline
 //! ```
 //!
-//! Who leads is what the replica here knows. A shard without a replica here is asked for where it
-//! has some, in turn, and whoever does not lead it says who does.
+//! The local replica says who leads. Without one, the shard's nodes are tried in turn.
 //!
-//! A request that came in a frame is served here or refused: it never hops twice. One that is not to be
-//! forwarded ([`Route`]) hops not even once: it waits for a leader as the others do, and is told who
-//! that is. Reads of a key are then served by any replica, which asks the leader how far it must have
-//! come ([`crate::shard::read_index`]).
+//! A forwarded request is never forwarded again. One whose [`Route`] forbids forwarding waits for a
+//! leader and is told where it is, or reads from a follower ([`crate::shard::read_index`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Inner;
-use super::api::{Answer, Elsewhere, Operation, Refusal, RequestError, Route, UnknownOutcome};
+use super::Router;
 use super::forward::{self, Verdict};
-use super::routing::RoutingTable;
-use super::serve_local::{self, AttemptError, elapsed_ms};
+use super::serve_local::{self, AttemptError};
 use crate::command::meta::Phase;
+use crate::node::api::{
+    Answer, Elsewhere, Operation, Refusal, RequestError, Route, UnknownOutcome,
+};
+use crate::node::context::RoutingTable;
+use crate::node::elapsed_ms;
 use crate::shard::Shard;
 use crate::transport::frame::Kind;
 use crate::transport::link::NoAnswer;
 use crate::transport::peer::Peer;
 use crate::types::{GroupId, NodeId, ReplicaId, ShardId};
 
-/// Pause before a request looks for a leader again, doubled from try to try. A change of leadership ends it,
-/// and the next is short again: a leader that was just elected refuses until a majority has heard of it.
+/// The first pause between retries. It doubles, and resets when leadership changes, because a new
+/// leader refuses only until a quorum has heard from it.
 const RETRY_MIN: Duration = Duration::from_millis(1);
-/// Longest such pause.
 const RETRY_MAX: Duration = Duration::from_millis(50);
-/// How much longer than the deadline a forwarded request waits: the leader's own verdict at the
-/// deadline says more than silence does.
+/// Extra wait for a forwarded request: the leader's verdict at the deadline beats a timeout.
 const FORWARD_GRACE: Duration = Duration::from_millis(200);
 
 /// Where a request goes, as of one attempt.
-pub(super) struct RouteTarget {
+pub(crate) struct RouteTarget {
     table: Arc<RoutingTable>,
     /// The shard; `None` while the map is not known.
-    pub(super) shard: Option<ShardId>,
+    pub(crate) shard: Option<ShardId>,
     /// Its replica here, if there is one.
-    pub(super) here: Option<Shard>,
+    pub(crate) here: Option<Shard>,
 }
 
-impl Inner {
+impl Router {
     /// Serves a client's request, here or wherever its shard is led.
-    pub(super) async fn serve(
+    pub(crate) async fn serve(
         &self,
         operation: &Operation,
         route: Route,
@@ -108,7 +106,9 @@ impl Inner {
         operation: &Operation,
         deadline: Instant,
     ) -> Verdict {
-        let Some(shard) = self.shard_of(group) else { return Verdict::NotHere { leader: None } };
+        let Some(shard) = self.replicas.of_group(group) else {
+            return Verdict::NotHere { leader: None };
+        };
         match self.here(&shard, operation, deadline).await {
             Ok(answer) => Verdict::Answered(answer),
             Err(AttemptError::Failed(error)) => Verdict::Failed(error),
@@ -119,8 +119,8 @@ impl Inner {
         }
     }
 
-    pub(super) fn target(&self, operation: &Operation) -> RouteTarget {
-        let table = self.table();
+    pub(crate) fn target(&self, operation: &Operation) -> RouteTarget {
+        let table = self.ctx.table();
         let shard = match operation {
             Operation::Read { query, .. } => {
                 table.shard_of(query.slot().expect("a client's read concerns a key"))
@@ -132,13 +132,13 @@ impl Inner {
                 operation.names()
             }
         };
-        let here = shard.and_then(|shard| self.shard(shard));
+        let here = shard.and_then(|shard| self.replicas.get(shard));
         RouteTarget { table, shard, here }
     }
 
     /// Waits until another attempt may go another way.
     async fn changed(&self, target: &RouteTarget) {
-        let mut tables = self.table.subscribe();
+        let mut tables = self.ctx.watch_table();
         let led_anew = async {
             match &target.here {
                 Some(shard) => shard.leadership_changed().await,
@@ -189,18 +189,15 @@ impl Inner {
         Err(elsewhere.map_or(AttemptError::Retry(None), AttemptError::Failed))
     }
 
-    /// Returns where a request should go that is not to be forwarded, if that is known.
-    ///
-    /// A leader that this node cannot reach may be gone: its clients wait, as those do whose requests
-    /// are forwarded.
-    pub(super) fn led_elsewhere(&self, target: &RouteTarget) -> Option<Elsewhere> {
+    /// Returns where to redirect a request. An unreachable leader may be dead, so it is not named.
+    pub(crate) fn led_elsewhere(&self, target: &RouteTarget) -> Option<Elsewhere> {
         let shard = target.shard?;
         let (nodes, leads) = match &target.here {
             Some(here) => (vec![here.leadership().leader?.node()], true),
-            None => (self.others(&target.table.meta().replicas(shard)), false),
+            None => (self.ctx.other_nodes(&target.table.meta().replicas(shard)), false),
         };
         nodes.into_iter().find_map(|node| {
-            let peer = self.transport().peer(node).filter(Peer::is_connected)?;
+            let peer = self.ctx.transport().peer(node).filter(Peer::is_connected)?;
             Some(Elsewhere { shard, node, leads, http: peer.announced()?.http })
         })
     }
@@ -222,15 +219,14 @@ impl Inner {
         }
     }
 
-    /// Returns which node to ask about a shard without a replica here: the one that was said to
-    /// lead it, or else those that have replicas, in turn.
+    /// Picks a node for a shard without a local replica: the hinted leader, or else each in turn.
     fn whom_to_ask(
         &self,
         target: &RouteTarget,
         told: Option<NodeId>,
         tries: usize,
     ) -> Option<NodeId> {
-        let nodes = self.others(&target.table.meta().replicas(target.shard?));
+        let nodes = self.ctx.other_nodes(&target.table.meta().replicas(target.shard?));
         let told = told.filter(|node| nodes.contains(node));
         told.or_else(|| nodes.get(tries % nodes.len().max(1)).copied())
     }
@@ -244,7 +240,9 @@ impl Inner {
     ) -> Result<Answer, AttemptError> {
         let started = Instant::now();
         let left = deadline.saturating_duration_since(started);
-        let Some(peer) = self.transport().peer(node) else { return Err(AttemptError::Retry(None)) };
+        let Some(peer) = self.ctx.transport().peer(node) else {
+            return Err(AttemptError::Retry(None));
+        };
         let body = forward::encode_request(operation, left);
         let Ok(waiting) = peer.request(Kind::Forward, group, body) else {
             return Err(AttemptError::Retry(None));
@@ -273,32 +271,19 @@ impl Inner {
         }
     }
 
-    /// Refuses what no other attempt can better: without a replica here and without a map.
-    pub(super) fn refuse_at_once(&self, target: &RouteTarget) -> Result<(), Refusal> {
+    /// Refuses a request that no retry can help: the node is stopping, or has no map.
+    pub(crate) fn refuse_at_once(&self, target: &RouteTarget) -> Result<(), Refusal> {
         match target.shard {
-            Some(_) if !self.is_stopping() => Ok(()),
-            None if self.shard(ShardId::META).is_some() => Ok(()),
-            Some(_) | None => Err(self.no_replica()),
-        }
-    }
-
-    /// Says why this node does not even know the map. A node that stops has put its replicas away.
-    pub(super) fn no_replica(&self) -> Refusal {
-        let shard = ShardId::META;
-        if self.is_stopping() {
-            return Refusal::Stopping { node: self.me() };
-        }
-        let Some(member) = self.directory.member() else { return Refusal::NoCluster };
-        match self.absent().get(&shard).cloned() {
-            Some(why) => Refusal::Halted { shard, node: member.node, why },
-            None => Refusal::Founding { shard },
+            Some(_) if !self.ctx.tasks.is_stopping() => Ok(()),
+            None if self.replicas.get(ShardId::META).is_some() => Ok(()),
+            Some(_) | None => Err(self.replicas.no_replica()),
         }
     }
 
     /// Says why a request was given up at its deadline.
     fn gave_up(&self, target: &RouteTarget, started: Instant) -> Refusal {
-        if self.is_stopping() {
-            return Refusal::Stopping { node: self.me() };
+        if self.ctx.tasks.is_stopping() {
+            return Refusal::Stopping { node: self.ctx.me() };
         }
         if let Some(here) = target.here.as_ref().filter(|here| here.halted().is_some()) {
             return self.halted(here);
@@ -312,7 +297,7 @@ impl Inner {
     }
 }
 
-/// Says what a missing answer means: nothing for a read, doubt for a write.
+/// Interprets a missing answer: a read is retried, a write's outcome is unknown.
 fn lost(operation: &Operation, unknown: UnknownOutcome) -> AttemptError {
     match operation {
         Operation::Read { .. } | Operation::Scan { .. } | Operation::MapVersion => {

@@ -1,25 +1,21 @@
-//! Serving a request with the replica that is here: admitted, proposed or read, and answered.
-//!
-//! # Reads
-//!
-//! The kinds of reads (D6), and the bytes that name them in [`super::forward`]. None ever gives
-//! less than it says.
+//! Serves a request with the local replica. A read never guarantees less than was asked for (D6).
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::time::Instant;
 
-use super::Inner;
-use super::api::{
-    Answer, Bound, Consistency, Facts, Found, Guarantee, Operation, OutputsAnswer, Query,
-    ReadAnswer, Refusal, RequestError, Scanned, Stages, UnknownOutcome, WriteAnswer, WriteResult,
-};
+use super::Router;
 use crate::command::codec::fields::{get_option, put_option};
 use crate::command::codec::{self, DecodeError};
 use crate::command::increment::Counted;
 use crate::command::{Command, CommandResult};
 use crate::mutant::Mutant;
+use crate::node::api::{
+    Answer, Bound, Consistency, Facts, Found, Guarantee, Operation, OutputsAnswer, Query,
+    ReadAnswer, Refusal, RequestError, Scanned, Stages, UnknownOutcome, WriteAnswer, WriteResult,
+};
+use crate::node::elapsed_ms;
 use crate::shard::Shard;
 use crate::shard::lookup::{self, Lookup, ReadFailure, WriteFailure};
 use crate::shard::propose::{Done, Overload};
@@ -30,8 +26,7 @@ use crate::wal::Full;
 /// Why an attempt gave no answer.
 #[derive(Debug)]
 pub(super) enum AttemptError {
-    /// It was certainly not applied, and another attempt may fare better: with this leader, if the
-    /// node that was asked knew one.
+    /// Not applied, and worth retrying: at this leader, if one was named.
     Retry(Option<NodeId>),
     /// It ends here.
     Failed(RequestError),
@@ -49,7 +44,7 @@ impl From<UnknownOutcome> for AttemptError {
     }
 }
 
-impl Inner {
+impl Router {
     pub(super) async fn here(
         &self,
         shard: &Shard,
@@ -130,11 +125,11 @@ impl Inner {
             ReadFailure::Overloaded => overloaded(Bound::Reads),
             ReadFailure::TooStale(staleness) => self.too_stale(shard, staleness).into(),
             ReadFailure::Behind { applied, wanted } => {
-                let (shard, node) = (shard.group().shard, self.me());
+                let (shard, node) = (shard.group().shard, self.ctx.me());
                 Refusal::Behind { shard, node, applied, wanted }.into()
             }
             // One that went elsewhere has not halted: another will do.
-            ReadFailure::Halted if !self.table().lists(shard.group(), shard.me()) => {
+            ReadFailure::Halted if !self.ctx.table().lists(shard.group(), shard.me()) => {
                 AttemptError::Retry(None)
             }
             ReadFailure::Halted => self.halted(shard).into(),
@@ -152,7 +147,9 @@ impl Inner {
         let room = self.admit(shard, &command)?;
         let done = shard.write(command, room, deadline).await.map_err(|failure| match failure {
             // A majority is there: what held it up were the writes before it.
-            WriteFailure::Withdrawn if self.is_confirmed(shard) => overloaded(Bound::Proposals),
+            WriteFailure::Withdrawn if self.replicas.is_confirmed(shard) => {
+                overloaded(Bound::Proposals)
+            }
             WriteFailure::NotLeader | WriteFailure::Withdrawn => AttemptError::Retry(None),
             WriteFailure::Overloaded(Overload::Count) => overloaded(Bound::Proposals),
             WriteFailure::Overloaded(Overload::Bytes) => overloaded(Bound::ProposalBytes),
@@ -171,8 +168,7 @@ impl Inner {
         self.written(shard, done, started)
     }
 
-    /// Turns the reply of the state into an answer. A shard that does not own the slot has not
-    /// applied the command.
+    /// Turns the state's reply into an answer. A command for a foreign slot was not applied.
     fn written(&self, shard: &Shard, done: Done, started: Instant) -> Result<Answer, AttemptError> {
         let Done { reply, term, proposed } = done;
         let expires_in =
@@ -207,7 +203,7 @@ impl Inner {
         let map_epoch = shard.content().state.epoch();
         let facts = Facts {
             term,
-            leader: Some(self.me()),
+            leader: Some(self.ctx.me()),
             applied: reply.applied,
             log_time: reply.log_time,
             map_epoch,
@@ -219,13 +215,13 @@ impl Inner {
 
     /// Decides whether a command may be proposed at all.
     fn admit(&self, shard: &Shard, command: &Command) -> Result<crate::wal::Room, Refusal> {
-        let node = self.me();
-        self.admit_growth(shard, command)?;
+        let node = self.ctx.me();
+        self.replicas.admit_growth(shard, command)?;
         let bytes = codec::command_bytes(command) as u64;
-        self.directory.wal().admit(bytes).map_err(|full| match full {
+        self.ctx.directory.wal().admit(bytes).map_err(|full| match full {
             Full::Log => Refusal::LogFull { node },
             Full::Disk => {
-                self.leaders.give_way();
+                self.leaders.notify_disk_full();
                 Refusal::DiskFull { node }
             }
         })
@@ -236,7 +232,7 @@ impl Inner {
         let content = shard.content();
         Facts {
             shard: shard.group().shard,
-            node: self.me(),
+            node: self.ctx.me(),
             leader: leadership.leader.map(ReplicaId::node),
             term: leadership.term,
             applied: content.state.applied(),
@@ -247,7 +243,15 @@ impl Inner {
 
     pub(super) fn halted(&self, shard: &Shard) -> Refusal {
         let why = shard.halted().unwrap_or_else(|| "it was stopped".into());
-        Refusal::Halted { shard: shard.group().shard, node: self.me(), why }
+        Refusal::Halted { shard: shard.group().shard, node: self.ctx.me(), why }
+    }
+
+    fn too_stale(&self, shard: &Shard, staleness: Option<Duration>) -> Refusal {
+        Refusal::TooStale {
+            shard: shard.group().shard,
+            node: self.ctx.me(),
+            staleness_ms: staleness.map(millis),
+        }
     }
 }
 
@@ -314,8 +318,7 @@ pub(super) async fn scan_shard(
     Ok((stretch, Guarantee::Stale { staleness }))
 }
 
-/// Takes an answer that another node gave at most `since_asked` ago. It has grown older on its way,
-/// and may be too old by now.
+/// Adds the time in transit to a remote answer's staleness, and refuses it if that is too much.
 pub(super) fn arrived(
     mut answer: Answer,
     operation: &Operation,
@@ -339,16 +342,6 @@ pub(super) fn arrived(
         }
     }
     Ok(answer)
-}
-
-impl Inner {
-    pub(super) fn too_stale(&self, shard: &Shard, staleness: Option<Duration>) -> Refusal {
-        Refusal::TooStale {
-            shard: shard.group().shard,
-            node: self.me(),
-            staleness_ms: staleness.map(millis),
-        }
-    }
 }
 
 pub(super) fn put_consistency(out: &mut BytesMut, consistency: Consistency) {
@@ -398,8 +391,4 @@ pub(super) fn get_guarantee(input: &mut Bytes) -> Result<Guarantee, DecodeError>
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-pub(super) fn elapsed_ms(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }

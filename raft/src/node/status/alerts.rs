@@ -1,9 +1,5 @@
-//! What an operator must know of a node's surroundings, said once when it begins and once when it is over: a
-//! peer is lost, or a majority, or the disk is full.
-//!
-//! The node looks once a second. A peer that is back within [`LOOKS_MIN`] looks was not lost, but restarted.
-//!
-//! Warns of peers that are nearly too far away for the timers: beyond, no leader stays one.
+//! Log messages for operators, once when a condition begins and once when it ends: a lost peer, a
+//! lost quorum, a full disk. Also warns when a peer's latency is too high for the election timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,20 +8,19 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Inner;
+use super::Monitor;
 use crate::limits::{EXCHANGE_INTERVAL, ROUND_TRIPS_KEPT};
 use crate::shard::Timers;
 use crate::types::{NodeId, ShardId};
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks in a row at which a peer is missing before it counts as lost.
-const LOOKS_MIN: u32 = 3;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Checks in a row that a peer must miss to count as lost, rather than restarting.
+const MISSES_MIN: u32 = 3;
 /// Most shards that are named one by one.
 const NAMED_MAX: usize = 12;
 
-/// What a node sees at one moment.
 #[derive(Clone, Debug, Default)]
-struct Surroundings {
+struct Observation {
     /// The peers, and why each that is missing cannot be reached.
     peers: BTreeMap<NodeId, Option<String>>,
     /// Who votes in the shards that have a replica here: one set, or two while the members change.
@@ -33,17 +28,16 @@ struct Surroundings {
     is_disk_full: bool,
 }
 
-/// What was said and is not over yet.
+/// The conditions that were logged and still hold.
 #[derive(Debug, Default)]
 struct Reported {
-    /// At how many looks in a row each of these was missing.
+    /// How many checks in a row each peer has missed.
     missing: BTreeMap<NodeId, u32>,
     /// Shards of which no majority can be reached.
-    stranded: BTreeSet<ShardId>,
+    without_quorum: BTreeSet<ShardId>,
     is_disk_full: bool,
 }
 
-/// Something that has just changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Event {
     PeerLost(NodeId, String),
@@ -68,68 +62,73 @@ impl fmt::Display for Shards {
     }
 }
 
-/// Looks around until the node stops.
-pub(super) async fn run(inner: Arc<Inner>) {
-    let mut said = Reported::default();
+/// Logs changes once a second, until the node stops.
+pub(crate) async fn run(monitor: Arc<Monitor>) {
+    let mut reported = Reported::default();
     loop {
-        sleep(LOOK_INTERVAL).await;
-        if inner.is_stopping() {
+        sleep(CHECK_INTERVAL).await;
+        if monitor.ctx.tasks.is_stopping() {
             return;
         }
-        for news in said.update(inner.look_around()) {
-            news.tell();
+        for events in reported.update(monitor.observe()) {
+            events.log();
         }
     }
 }
 
 impl Reported {
-    /// Takes note of what is seen now, and returns what is new.
-    fn update(&mut self, now: Surroundings) -> Vec<Event> {
-        let mut news = Vec::new();
+    /// Returns what has changed since the last observation.
+    fn update(&mut self, now: Observation) -> Vec<Event> {
+        let mut events = Vec::new();
         self.missing.retain(|node, _| now.peers.contains_key(node));
         for (node, missing) in now.peers {
             let Some(why) = missing else {
-                let was_lost = self.missing.remove(&node).is_some_and(|looks| LOOKS_MIN <= looks);
-                news.extend(was_lost.then_some(Event::PeerBack(node)));
+                let was_lost =
+                    self.missing.remove(&node).is_some_and(|misses| MISSES_MIN <= misses);
+                events.extend(was_lost.then_some(Event::PeerBack(node)));
                 continue;
             };
-            let looks = self.missing.entry(node).or_default();
-            *looks = looks.saturating_add(1);
-            if *looks == LOOKS_MIN {
-                news.push(Event::PeerLost(node, why));
+            let misses = self.missing.entry(node).or_default();
+            *misses = misses.saturating_add(1);
+            if *misses == MISSES_MIN {
+                events.push(Event::PeerLost(node, why));
             }
         }
-        let lost = |node: &&NodeId| self.missing.get(node).is_some_and(|looks| LOOKS_MIN <= *looks);
+        let lost =
+            |node: &&NodeId| self.missing.get(node).is_some_and(|misses| MISSES_MIN <= *misses);
         let has_majority =
             |set: &Vec<NodeId>| set.is_empty() || 2 * set.iter().filter(lost).count() < set.len();
-        let stranded = now.voters.into_iter().filter(|(_, sets)| !sets.iter().all(has_majority));
-        let stranded: BTreeSet<_> = stranded.map(|(shard, _)| shard).collect();
-        let [new, over] = [&stranded - &self.stranded, &self.stranded - &stranded];
-        news.extend((!new.is_empty()).then_some(Event::MajorityLost(Shards(new))));
-        news.extend((!over.is_empty()).then_some(Event::MajorityBack(Shards(over))));
-        self.stranded = stranded;
+        let without_quorum =
+            now.voters.into_iter().filter(|(_, sets)| !sets.iter().all(has_majority));
+        let without_quorum: BTreeSet<_> = without_quorum.map(|(shard, _)| shard).collect();
+        let [new, over] =
+            [&without_quorum - &self.without_quorum, &self.without_quorum - &without_quorum];
+        events.extend((!new.is_empty()).then_some(Event::MajorityLost(Shards(new))));
+        events.extend((!over.is_empty()).then_some(Event::MajorityBack(Shards(over))));
+        self.without_quorum = without_quorum;
         if self.is_disk_full != now.is_disk_full {
             self.is_disk_full = now.is_disk_full;
-            news.push(if now.is_disk_full { Event::DiskFull } else { Event::DiskHasRoom });
+            events.push(if now.is_disk_full { Event::DiskFull } else { Event::DiskHasRoom });
         }
-        news
+        events
     }
 }
 
-impl Inner {
-    fn look_around(&self) -> Surroundings {
-        let peers = self.transport().peers().into_iter().map(|peer| {
+impl Monitor {
+    fn observe(&self) -> Observation {
+        let peers = self.ctx.transport().peers().into_iter().map(|peer| {
             let why = || peer.unreachable().map_or_else(|| "no answer".to_owned(), |it| it.why);
             (peer.node(), (!peer.is_connected()).then(why))
         });
-        let voters = self.shards().into_iter().map(|shard| (shard.group().shard, shard.voters()));
-        let is_disk_full = self.directory.wal().is_disk_full();
-        Surroundings { peers: peers.collect(), voters: voters.collect(), is_disk_full }
+        let voters =
+            self.replicas.all().into_iter().map(|shard| (shard.group().shard, shard.voters()));
+        let is_disk_full = self.ctx.directory.wal().is_disk_full();
+        Observation { peers: peers.collect(), voters: voters.collect(), is_disk_full }
     }
 }
 
 impl Event {
-    fn tell(&self) {
+    fn log(&self) {
         match self {
             Self::PeerLost(peer, why) => tracing::warn!(%peer, why, "a node is lost"),
             Self::PeerBack(peer) => tracing::info!(%peer, "a node is back"),
@@ -151,8 +150,7 @@ impl Event {
 struct DistantPeers(BTreeSet<NodeId>);
 
 impl DistantPeers {
-    /// Takes note of how long a message takes to a peer and back. Returns whether that is too long, and was
-    /// not when last looked.
+    /// Records a round trip time. Returns whether it has just become too long.
     fn note(&mut self, peer: NodeId, round_trip: Duration, timers: Timers) -> bool {
         if are_short(timers, round_trip) {
             return self.0.insert(peer);
@@ -162,8 +160,7 @@ impl DistantPeers {
     }
 }
 
-/// Returns whether timers are too short for a way there and back: a heartbeat's answer, which also
-/// waits for a disk, would take most of its time on the way.
+/// Whether a round trip takes most of the time allowed for an answer, which also waits for a disk.
 fn are_short(timers: Timers, round_trip: Duration) -> bool {
     3 * timers.answer() < 5 * round_trip
 }
@@ -174,13 +171,13 @@ fn long_enough(round_trip: Duration) -> [u128; 3] {
     [ms, 5 * ms, 8 * ms]
 }
 
-/// Warns of each such peer once, and again if it was near in between, until the node stops.
-pub(super) async fn watch(inner: Arc<Inner>) {
-    let timers = inner.config.settings.timers();
+/// Warns when a peer becomes too slow for the timers, until the node stops.
+pub(crate) async fn warn_of_latency(monitor: Arc<Monitor>) {
+    let timers = monitor.ctx.config.settings.timers();
     let mut far = DistantPeers::default();
     loop {
         sleep(EXCHANGE_INTERVAL * u32::try_from(ROUND_TRIPS_KEPT).expect("a few")).await;
-        for peer in inner.transport().peers() {
+        for peer in monitor.ctx.transport().peers() {
             let Some(round_trip) = peer.round_trip() else { continue };
             if far.note(peer.node(), round_trip, timers) {
                 let [heartbeat, min, max] = long_enough(round_trip);
@@ -199,15 +196,15 @@ pub(super) async fn watch(inner: Arc<Inner>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Settings;
     use super::*;
+    use crate::node::Settings;
 
     /// Node 1 of three, which misses these peers. Shard 0 is everywhere, shard 1 at nodes 1 and 2 alone.
-    fn sight(missing: &[u32]) -> Surroundings {
+    fn observation(missing: &[u32]) -> Observation {
         let peer = |id: u32| (NodeId(id), missing.contains(&id).then(|| "refused".to_owned()));
         let all = [1, 2, 3].map(NodeId).to_vec();
         let voters = [(ShardId(0), vec![all.clone()]), (ShardId(1), vec![all[..2].to_vec()])];
-        Surroundings { peers: [2, 3].map(peer).into(), voters: voters.into(), is_disk_full: false }
+        Observation { peers: [2, 3].map(peer).into(), voters: voters.into(), is_disk_full: false }
     }
 
     fn shards<const N: usize>(ids: [u32; N]) -> Shards {
@@ -216,26 +213,26 @@ mod tests {
 
     #[test]
     fn what_changes_is_said_once() {
-        let mut said = Reported::default();
-        let mut looks = |missing: &[u32], looks: u32| {
-            (0..looks).flat_map(|_| said.update(sight(missing))).collect::<Vec<_>>()
+        let mut reported = Reported::default();
+        let mut misses = |missing: &[u32], misses: u32| {
+            (0..misses).flat_map(|_| reported.update(observation(missing))).collect::<Vec<_>>()
         };
-        assert_eq!(looks(&[], 5), []);
-        assert_eq!(looks(&[2], LOOKS_MIN - 1), [], "it restarts");
-        assert_eq!(looks(&[], 1), []);
+        assert_eq!(misses(&[], 5), []);
+        assert_eq!(misses(&[2], MISSES_MIN - 1), [], "it restarts");
+        assert_eq!(misses(&[], 1), []);
         let lost = |id| Event::PeerLost(NodeId(id), "refused".to_owned());
-        assert_eq!(looks(&[3], 20), [lost(3)]);
-        assert_eq!(looks(&[2, 3], 20), [lost(2), Event::MajorityLost(shards([0, 1]))]);
+        assert_eq!(misses(&[3], 20), [lost(3)]);
+        assert_eq!(misses(&[2, 3], 20), [lost(2), Event::MajorityLost(shards([0, 1]))]);
         let back = [Event::PeerBack(NodeId(3)), Event::MajorityBack(shards([0]))];
-        assert_eq!(looks(&[2], 20), back);
-        assert_eq!(looks(&[], 20), [Event::PeerBack(NodeId(2)), Event::MajorityBack(shards([1]))]);
+        assert_eq!(misses(&[2], 20), back);
+        assert_eq!(misses(&[], 20), [Event::PeerBack(NodeId(2)), Event::MajorityBack(shards([1]))]);
         // One that leaves the cluster is not lost.
-        let gone = Surroundings { peers: BTreeMap::new(), ..sight(&[]) };
-        assert_eq!(said.update(gone), []);
-        let full = || Surroundings { is_disk_full: true, ..sight(&[]) };
-        assert_eq!(said.update(full()), [Event::DiskFull]);
-        assert_eq!(said.update(full()), []);
-        assert_eq!(said.update(sight(&[])), [Event::DiskHasRoom]);
+        let gone = Observation { peers: BTreeMap::new(), ..observation(&[]) };
+        assert_eq!(reported.update(gone), []);
+        let full = || Observation { is_disk_full: true, ..observation(&[]) };
+        assert_eq!(reported.update(full()), [Event::DiskFull]);
+        assert_eq!(reported.update(full()), []);
+        assert_eq!(reported.update(observation(&[])), [Event::DiskHasRoom]);
     }
 
     #[test]

@@ -1,20 +1,20 @@
-//! How the shards that a node leads do as a cache: what was found, what went, and which keys are largest or used most.
+//! Cache statistics: hits, misses, removed keys, and the largest or most used keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Node;
+use crate::node::Node;
 use crate::shard::Shard;
+use crate::shard::namespaces::NamespaceCounts;
 use crate::types::{Key, ShardId};
 
-/// Keys that are looked at at a time, while nothing else is served.
-const LOOKS: usize = 2_048;
-/// Time between two such looks.
+/// Keys examined per step, during which nothing else is served.
+const KEYS_PER_STEP: usize = 2_048;
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// What a node knows of the cluster as a cache. Sums over all nodes are those of the cluster.
+/// A node's cache statistics. Summed over all nodes they are the cluster's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheCounts {
     /// Reads that it has answered since it started and that found something.
@@ -53,8 +53,17 @@ pub struct TopKey {
     pub uses: u8,
 }
 
+/// How many keys were removed that nobody deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Removed {
+    /// To make room.
+    pub evicted: u64,
+    /// Because their time was over.
+    pub expired: u64,
+}
+
 impl Node {
-    /// Returns how the shards that are led here do as a cache.
+    /// Returns this node's cache statistics.
     pub fn cache_counts(&self) -> CacheCounts {
         let mut sum = CacheCounts::default();
         for shard in self.data_shards_here() {
@@ -71,14 +80,14 @@ impl Node {
         sum
     }
 
-    /// Returns so many keys of the shards that are led here: those that rank highest, the first first. It looks at all of
-    /// them, a few at a time.
+    /// Returns the `count` top keys of the shards led here, highest first. Scans all keys, in
+    /// steps.
     pub async fn top_keys(&self, rank: Rank, count: usize) -> Vec<TopKey> {
         let mut top = BTreeSet::new();
         for shard in self.data_shards_here().into_iter().filter(Shard::leads) {
             let mut from = Some(Vec::new());
             while let Some(key) = from {
-                from = shard.content().state.weigh(&key, LOOKS, |stored, bytes, uses| {
+                from = shard.content().state.weigh(&key, KEYS_PER_STEP, |stored, bytes, uses| {
                     let weight = match rank {
                         Rank::Bytes => (bytes, uses.into()),
                         Rank::Uses => (uses.into(), bytes),
@@ -97,8 +106,41 @@ impl Node {
         top.into_iter().rev().collect()
     }
 
+    /// Returns how many keys the local replicas have evicted or expired since the start.
+    pub fn removed(&self) -> Removed {
+        let mut sum = Removed::default();
+        for counts in self.inner.replicas.all().iter().map(Shard::counts) {
+            sum.evicted += counts.evicted;
+            sum.expired += counts.expired;
+        }
+        sum
+    }
+
+    /// Returns per namespace this node's reads, and the keys of the shards that it leads.
+    pub fn namespace_counts(&self) -> BTreeMap<String, NamespaceCounts> {
+        let mut sums = BTreeMap::<String, NamespaceCounts>::new();
+        for shard in self.data_shards_here() {
+            for (name, counts) in shard.namespace_counts() {
+                let sum = sums.entry(name).or_default();
+                sum.hits += counts.hits;
+                sum.misses += counts.misses;
+                if shard.leads() {
+                    sum.keys += counts.keys;
+                    sum.bytes += counts.bytes;
+                    sum.evicted += counts.evicted;
+                }
+            }
+        }
+        sums
+    }
+
+    /// Returns how many keys here have a deadline, whoever leads their shards.
+    pub fn expiring_keys(&self) -> u64 {
+        self.inner.replicas.all().iter().map(|shard| shard.content().state.expiring_keys()).sum()
+    }
+
     pub(super) fn data_shards_here(&self) -> Vec<Shard> {
-        let mut shards = self.inner.shards();
+        let mut shards = self.inner.replicas.all();
         shards.retain(|shard| shard.group().shard != ShardId::META);
         shards
     }

@@ -1,23 +1,22 @@
-//! What a node counts, in the OpenMetrics text format.
-//!
-//! The numbers are kept by those who make them and read when somebody asks, so that counting costs
-//! the hot path next to nothing.
+//! Metrics in the OpenMetrics text format. They are collected on request, off the hot path.
 
 use std::fmt;
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use super::{Inner, Node};
+use super::Monitor;
+use crate::node::Node;
 use crate::shard::Shard;
 
 type PerShard = Family<[(&'static str, String); 1], Gauge>;
+type Labels = [(&'static str, String); 2];
 
 /// The histograms that the shards keep, each with its shard's number.
 #[derive(Debug)]
@@ -37,10 +36,8 @@ impl EncodeMetric for Histograms {
     }
 }
 
-/// Counts of shards, each with its shard's number, under a name that ends in `_total`.
-///
-/// Without that end it is a gauge, as it was first. OpenMetrics takes both names for that of a counter, and so
-/// knows no type of this one.
+/// Per-shard counts under a name that ends in `_total`. The name without that suffix is a gauge,
+/// for compatibility. OpenMetrics would take both for one counter, so this has no type.
 #[derive(Debug)]
 struct Totals(Vec<(u32, u64)>);
 
@@ -62,29 +59,57 @@ impl Node {
     /// Returns the bytes of each part of its memory that it counts.
     pub fn memory_parts(&self) -> Vec<(&'static str, u64)> {
         vec![
-            ("data", self.inner.capacity.bytes()),
-            ("log", self.inner.directory.wal().counts().memory_bytes),
-            ("events", self.inner.shards().iter().map(Shard::history_bytes).sum()),
+            ("data", self.inner.replicas.state_bytes()),
+            ("log", self.inner.ctx.directory.wal().counts().memory_bytes),
+            ("events", self.inner.replicas.all().iter().map(Shard::history_bytes).sum()),
         ]
     }
 
     /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
     pub fn metrics(&self) -> String {
         let mut registry = Registry::with_prefix("steadfast");
-        self.inner.register_log(&mut registry);
-        self.inner.register_shards(&mut registry);
-        self.inner.register_shard_counts(&mut registry);
-        self.inner.register_histograms(&mut registry);
+        self.inner.monitor.register_log(&mut registry);
+        self.inner.monitor.register_shards(&mut registry);
+        self.inner.monitor.register_shard_counts(&mut registry);
+        self.inner.monitor.register_histograms(&mut registry);
         self.register_namespaces(&mut registry);
         let mut text = String::new();
         encode(&mut text, &registry).expect("a string takes what is written to it");
         text.trim_end().trim_end_matches("# EOF").to_owned()
     }
+
+    /// Registers the metrics of namespaces, if there are any. Their names need no escaping.
+    fn register_namespaces(&self, registry: &mut Registry) {
+        if self.inner.ctx.table().meta().namespaces().list().is_empty() {
+            return;
+        }
+        let [hits, misses, evicted]: [Family<Labels, Counter>; 3] = Default::default();
+        let [keys, bytes]: [Family<Labels, Gauge>; 2] = Default::default();
+        for shard in self.data_shards_here() {
+            for (name, counts) in shard.namespace_counts() {
+                let labels = [("namespace", name), ("shard", shard.group().shard.0.to_string())];
+                hits.get_or_create(&labels).inc_by(counts.hits);
+                misses.get_or_create(&labels).inc_by(counts.misses);
+                evicted.get_or_create(&labels).inc_by(counts.evicted);
+                keys.get_or_create(&labels).set(counts.keys.cast_signed());
+                bytes.get_or_create(&labels).set(counts.bytes.cast_signed());
+            }
+        }
+        registry.register("namespace_read_hits", "Reads answered here that found something", hits);
+        registry.register(
+            "namespace_read_misses",
+            "Reads answered here that found nothing",
+            misses,
+        );
+        registry.register("namespace_evicted_keys", "Keys evicted since it was created", evicted);
+        registry.register("namespace_keys", "Keys in the replica here", keys);
+        registry.register("namespace_bytes", "Bytes that they count for", bytes);
+    }
 }
 
-impl Inner {
+impl Monitor {
     fn register_log(&self, registry: &mut Registry) {
-        let counts = self.directory.wal().counts();
+        let counts = self.ctx.directory.wal().counts();
         let mut counter = |name: &str, help: &str, value: u64| {
             registry.register(name, help, ConstCounter::new(value));
         };
@@ -113,11 +138,11 @@ impl Inner {
             "Bytes until the disk is full and writes are refused: alert on it",
             counts.disk_room_bytes,
         );
-        gauge("log_synced_sequence", "The last durable batch", self.directory.wal().synced().0);
+        gauge("log_synced_sequence", "The last durable batch", self.ctx.directory.wal().synced().0);
     }
 
     fn register_shards(&self, registry: &mut Registry) {
-        let shards = self.shards();
+        let shards = self.replicas.all();
         let mut family = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
             let family = PerShard::default();
             for shard in &shards {
@@ -153,7 +178,7 @@ impl Inner {
 
     /// Registers what only grows: as a counter, and under its first name as a gauge.
     fn register_shard_counts(&self, registry: &mut Registry) {
-        let shards = self.shards();
+        let shards = self.replicas.all();
         let mut count = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
             let old = PerShard::default();
             let counts: Vec<_> = shards.iter().map(|it| (it.group().shard.0, value(it))).collect();
@@ -192,8 +217,12 @@ impl Inner {
 
     fn register_histograms(&self, registry: &mut Registry) {
         let help = "Seconds that an fdatasync of the log took";
-        registry.register("log_sync_seconds", help, self.directory.wal().sync_seconds().clone());
-        let shards = self.shards();
+        registry.register(
+            "log_sync_seconds",
+            help,
+            self.ctx.directory.wal().sync_seconds().clone(),
+        );
+        let shards = self.replicas.all();
         let mut family = |name: &str, help: &str, of: &dyn Fn(&Shard) -> &Histogram| {
             let histograms = shards.iter().map(|it| (it.group().shard.0, of(it).clone()));
             registry.register(name, help, Histograms(histograms.collect()));

@@ -1,9 +1,14 @@
-//! What a node knows without asking anyone: answered also where nobody leads.
+//! Status, readiness, metrics and alerts. [`Monitor`] owns the peers' latest [`reports`]. All
+//! answers come from local knowledge, so they need no quorum and may be stale.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use super::api::{NodeStatus, ShardStatus, Status};
-use super::{Inner, Node};
+use self::reports::PeerReports;
+use super::api::{NodeStatus, Routing, ShardRoute, ShardStatus, Status};
+use super::context::Context;
+use super::leaders::Leaders;
+use super::replicas::Replicas;
+use super::{Node, within};
 use crate::command::meta::{Addresses, Phase, ShardRecord};
 use crate::limits;
 use crate::net::Address;
@@ -11,98 +16,121 @@ use crate::shard::Shard;
 use crate::transport::peer::Peer;
 use crate::types::{NodeId, ReplicaId, Role, ShardId, Term};
 
+pub(super) mod alerts;
+pub mod cache;
+mod metrics;
+pub(super) mod reports;
+
 /// Why a node with a full disk should not be sent requests.
 const DISK_FULL: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
                          directory";
+
+/// Reports the state of this node and of the cluster.
+pub(super) struct Monitor {
+    ctx: Arc<Context>,
+    replicas: Arc<Replicas>,
+    leaders: Arc<Leaders>,
+    peer_reports: PeerReports,
+}
 
 impl Node {
     /// Returns what this node knows, without asking anyone.
     pub fn status(&self) -> Status {
         let inner = &self.inner;
-        let table = inner.table();
+        let table = inner.ctx.table();
         Status {
-            member: inner.directory.member().map(|member| (member.cluster, member.node)),
-            stopping: inner.is_stopping(),
+            member: inner.ctx.directory.member().map(|member| (member.cluster, member.node)),
+            stopping: inner.ctx.tasks.is_stopping(),
             map: table.version(),
             paused: table.meta().is_paused(),
-            nodes: inner.node_statuses(),
-            shards: inner.shard_statuses(),
+            nodes: inner.monitor.node_statuses(),
+            shards: inner.monitor.shard_statuses(),
         }
-    }
-
-    /// Returns how many keys here have a deadline, whoever leads their shards.
-    pub fn expiring_keys(&self) -> u64 {
-        self.inner.shards().iter().map(|shard| shard.content().state.expiring_keys()).sum()
     }
 
     /// Returns why this node should not be sent requests, or `None` if it may.
     pub fn unready(&self) -> Option<String> {
         let inner = &self.inner;
-        if inner.is_stopping() {
+        if inner.ctx.tasks.is_stopping() {
             return Some("the node is stopping".into());
         }
-        let table = inner.table();
-        if inner.shard(ShardId::META).is_none() {
-            return Some(inner.no_replica().to_string());
+        let table = inner.ctx.table();
+        if inner.replicas.get(ShardId::META).is_none() {
+            return Some(inner.replicas.no_replica().to_string());
         }
         if !table.is_known() {
             return Some("it has yet to hear of the cluster's map".into());
         }
-        let me = inner.me();
+        let me = inner.ctx.me();
         let mut records = table.meta().shards().values();
         let unserved = records.find_map(|record| {
             let here = record.replicas.iter().any(|replica| replica.node() == me);
             let needed = here && record.phase == Phase::Active;
-            if needed { inner.unserved(record) } else { None }
+            if needed { inner.monitor.why_unserved(record) } else { None }
         });
-        let is_full = inner.directory.wal().is_disk_full();
+        let is_full = inner.ctx.directory.wal().is_disk_full();
         unserved.or_else(|| is_full.then(|| DISK_FULL.into()))
+    }
+
+    /// Returns where keys are, as this node knows it, without asking anyone.
+    pub fn routing(&self) -> Routing {
+        let inner = &self.inner;
+        let table = inner.ctx.table();
+        let records = table.meta().shards().values();
+        let nodes = self.status().nodes.into_iter();
+        Routing {
+            cluster: inner.ctx.directory.member().map(|member| member.cluster),
+            epoch: records.clone().map(|record| record.epoch).max().unwrap_or_default(),
+            age_ms: inner.monitor.leader_and_age(ShardId::META).and_then(|(_, age_ms)| age_ms),
+            nodes: nodes.filter_map(|node| Some((node.node, node.http?))).collect(),
+            shards: records
+                .filter(|record| !record.slots.is_empty())
+                .map(|record| inner.monitor.route_to(record))
+                .collect(),
+        }
     }
 }
 
-impl Inner {
-    /// Returns why an active shard that has a replica here is not served, as far as can be told
-    /// here.
-    fn unserved(&self, record: &ShardRecord) -> Option<String> {
+impl Monitor {
+    pub(super) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>, leaders: Arc<Leaders>) -> Self {
+        Self { ctx, replicas, leaders, peer_reports: PeerReports::default() }
+    }
+
+    /// Returns why an active shard with a replica here cannot be served.
+    fn why_unserved(&self, record: &ShardRecord) -> Option<String> {
         let id = record.group.shard;
-        let Some(shard) = self.shard_of(record.group) else {
-            let why = self.absent().get(&id).cloned();
+        let Some(shard) = self.replicas.of_group(record.group) else {
+            let why = self.replicas.why_absent(id);
             return Some(format!("shard {id} {}", why.as_deref().unwrap_or("is being opened")));
         };
         if let Some(why) = shard.halted() {
             return Some(format!("shard {id} has halted: {why}"));
         }
-        if let Some(why) = self.unled(&shard) {
+        if let Some(why) = self.why_leaderless(&shard) {
             return Some(format!("shard {id} {why}"));
         }
         let owns = id == ShardId::META || record.epoch <= shard.content().state.epoch();
         (!owns).then(|| format!("shard {id} has not caught up with its founding"))
     }
 
-    /// Returns why nobody leads the shard, as far as can be told here. Raft does not tell: a leader
-    /// that has lost its majority remains one, and a follower believes in it until it hears of
-    /// another.
-    fn unled(&self, shard: &Shard) -> Option<String> {
+    /// Returns why the shard has no working leader. Raft does not say: a leader without a quorum
+    /// stays one, and its followers believe in it until they hear of another.
+    fn why_leaderless(&self, shard: &Shard) -> Option<String> {
         let Some(leader) = shard.leadership().leader else { return Some("has no leader".into()) };
         if leader == shard.me() {
-            let confirmed = self.is_confirmed(shard);
+            let confirmed = self.replicas.is_confirmed(shard);
             return (!confirmed).then(|| "is led here, but no majority confirms it".into());
         }
         let node = leader.node();
-        let heard = self.transport().peer(node).and_then(|peer| peer.heard_ms_ago());
+        let heard = self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago());
         let silent = !within(heard, limits::PEER_SILENCE_MAX);
         silent.then(|| format!("is led by {node}, which is silent"))
     }
 
-    /// Whether the replica here leads, and a majority has confirmed that lately.
-    pub(super) fn is_confirmed(&self, shard: &Shard) -> bool {
-        within(shard.confirmed_ms_ago(), 2 * self.config.settings.election_max)
-    }
-
-    /// Returns what is known of the way to each node of the cluster, by id.
-    pub(super) fn node_statuses(&self) -> Vec<NodeStatus> {
-        let Some(claim) = self.directory.claimed() else { return Vec::new() };
-        let table = self.table();
+    /// Returns the addresses and reachability of all nodes, by id.
+    fn node_statuses(&self) -> Vec<NodeStatus> {
+        let Some(claim) = self.ctx.directory.claimed() else { return Vec::new() };
+        let table = self.ctx.table();
         let recorded = table.meta().nodes().iter();
         let mut listed: Vec<(NodeId, Addresses)> =
             recorded.map(|(node, record)| (*node, record.addresses.clone())).collect();
@@ -113,13 +141,13 @@ impl Inner {
         listed.into_iter().map(|(node, it)| self.node_status(claim.node, node, it)).collect()
     }
 
-    /// Says of a node what it last said of itself, or else what is `listed`.
+    /// Prefers the addresses that a node announced to those that are `listed`.
     fn node_status(&self, me: NodeId, node: NodeId, listed: Addresses) -> NodeStatus {
-        let peer = self.transport().peer(node);
+        let peer = self.ctx.transport().peer(node);
         let told = peer.as_ref().and_then(Peer::announced);
         let told = told.map(|told| Addresses { peer: told.peer.0, http: told.http });
-        let newest = if node == me { self.own_addresses() } else { told.unwrap_or(listed) };
-        let phase = self.table().meta().nodes().get(&node).map(|record| record.phase);
+        let newest = if node == me { self.ctx.own_addresses() } else { told.unwrap_or(listed) };
+        let phase = self.ctx.table().meta().nodes().get(&node).map(|record| record.phase);
         NodeStatus {
             node,
             phase: phase.unwrap_or_default(),
@@ -134,11 +162,11 @@ impl Inner {
         }
     }
 
-    /// Says what is known of the replicas here, those that cannot be opened included.
+    /// Describes the local replicas, including those that cannot be opened.
     fn shard_statuses(&self) -> Vec<ShardStatus> {
-        let mut statuses: Vec<_> = self.shards().iter().map(shard_status).collect();
-        let table = self.table();
-        let absent: Vec<ShardId> = self.absent().keys().copied().collect();
+        let mut statuses: Vec<_> = self.replicas.all().iter().map(shard_status).collect();
+        let table = self.ctx.table();
+        let absent = self.replicas.absent_shards();
         statuses.extend(absent.iter().map(|shard| {
             let record = table.record(*shard);
             let replicas = record.map(|record| &record.replicas[..]).unwrap_or_default();
@@ -148,11 +176,31 @@ impl Inner {
         statuses.sort_by_key(|status| status.shard);
         statuses
     }
-}
 
-/// Whether something is known to have been so lately.
-fn within(ms_ago: Option<u64>, max: Duration) -> bool {
-    ms_ago.is_some_and(|ms| Duration::from_millis(ms) < max)
+    fn route_to(&self, record: &ShardRecord) -> ShardRoute {
+        let shard = record.group.shard;
+        let led = self.leader_and_age(shard);
+        ShardRoute {
+            shard,
+            slots: record.slots.clone(),
+            replicas: record.replicas.iter().map(|replica| replica.node()).collect(),
+            leader: led.map(|(leader, _)| leader),
+            age_ms: led.and_then(|(_, age_ms)| age_ms),
+        }
+    }
+
+    /// Returns a shard's leader as the local replica knows it, and when it was last heard of.
+    fn leader_and_age(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
+        let replica = self.replicas.get(shard)?;
+        let leader = replica.leadership().leader?;
+        let node = ReplicaId::node(leader);
+        let age_ms = if leader == replica.me() {
+            replica.confirmed_ms_ago()
+        } else {
+            self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago())
+        };
+        Some((node, age_ms))
+    }
 }
 
 fn absent_status(shard: ShardId, voters: Vec<NodeId>) -> ShardStatus {

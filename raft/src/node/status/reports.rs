@@ -1,36 +1,27 @@
-//! What the nodes of the cluster tell of themselves: enough for any node to say how each of them
-//! does, without asking anyone, also where nobody leads.
-//!
-//! Zone and build come with the handshake, disk and replicas with the exchange of each second. What
-//! a node said last stays until it says something else, and its age with it.
+//! What nodes report of themselves: zone and build in the handshake, disk and replicas in the
+//! exchange of each second. The last report is kept, with its age.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-use super::api::{NodeFacts, NodeStatus, ShardFacts};
-use super::placement::policy::ClusterState;
-use super::{Inner, Node};
+use super::Monitor;
 use crate::command::meta::ShardRecord;
 use crate::limits;
+use crate::node::api::{NodeFacts, NodeStatus, ShardFacts};
+use crate::node::placement::policy::ClusterState;
+use crate::node::{BUILD, Node, elapsed_ms};
 use crate::shard::Shard;
 use crate::transport::exchange::{Exchange, ReplicaFacts};
 use crate::transport::peer::Peer;
-use crate::types::{GroupId, NodeId, Release, ReplicaId, Role, ShardId};
+use crate::transport::refusal::Refusal;
+use crate::types::{GroupId, NodeId, ReplicaId, Role, ShardId};
 
-/// The version of this program.
-pub(super) const BUILD: &str = env!("CARGO_PKG_VERSION");
-
-/// Returns the release that this program is of.
-pub(super) fn release() -> Release {
-    Release::of(BUILD).expect("a version has numbers")
-}
-
-/// What the peers told last.
+/// The latest report of each peer.
 #[derive(Debug, Default)]
-pub(super) struct PeerReports {
-    told: Mutex<BTreeMap<NodeId, PeerReport>>,
+pub(crate) struct PeerReports {
+    latest: Mutex<BTreeMap<NodeId, PeerReport>>,
 }
 
 #[derive(Clone, Debug)]
@@ -42,57 +33,79 @@ struct PeerReport {
 }
 
 impl PeerReports {
-    /// Takes what a peer tells.
-    pub(super) fn hear(&self, node: NodeId, exchange: &Exchange) {
-        let mut told = self.told();
-        told.insert(
-            node,
-            PeerReport {
-                at: Instant::now(),
-                disk_free_bytes: exchange.disk_free_bytes,
-                disk_total_bytes: exchange.disk_total_bytes,
-                replicas: exchange.replicas.clone(),
-            },
-        );
+    pub(crate) fn hear(&self, node: NodeId, exchange: &Exchange) {
+        let Exchange { disk_free_bytes, disk_total_bytes, .. } = *exchange;
+        let (at, replicas) = (Instant::now(), exchange.replicas.clone());
+        let mut latest = self.latest();
+        latest.insert(node, PeerReport { at, disk_free_bytes, disk_total_bytes, replicas });
         // Nodes that have left the cluster are silent: they go first.
-        while limits::NODES_MAX < told.len() {
-            let oldest = told.iter().min_by_key(|(_, told)| told.at).map(|(node, _)| *node);
-            told.remove(&oldest.expect("there are some"));
+        while limits::NODES_MAX < latest.len() {
+            let oldest = latest.iter().min_by_key(|(_, report)| report.at).map(|(node, _)| *node);
+            latest.remove(&oldest.expect("there are some"));
         }
     }
 
     #[cfg(test)]
-    pub(super) fn knows(&self, node: NodeId) -> bool {
-        self.told().contains_key(&node)
+    pub(crate) fn knows(&self, node: NodeId) -> bool {
+        self.latest().contains_key(&node)
     }
 
-    fn told(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerReport>> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn latest(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerReport>> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Node {
-    /// Returns what is known here of every node of the cluster, by id, without asking anyone.
+    /// Returns the latest report of every node, by id.
     pub fn facts(&self) -> Vec<NodeFacts> {
-        self.inner.node_facts()
+        self.inner.monitor.node_reports()
     }
 
-    /// Returns what is known here of every shard of the cluster, by id, without asking anyone.
+    /// Returns what the nodes last reported of every shard, by id.
     pub fn shards(&self) -> Vec<ShardFacts> {
-        self.inner.shard_facts()
+        self.inner.monitor.shard_reports()
     }
 }
 
-impl Inner {
-    /// Returns what is known here of every node of the cluster, this one included, by id.
-    pub(super) fn node_facts(&self) -> Vec<NodeFacts> {
-        let (me, table) = (self.me(), self.table());
+impl Monitor {
+    /// Makes this node's report for a peer.
+    pub(crate) fn make_exchange(&self) -> Exchange {
+        let space = self.ctx.directory.space();
+        Exchange {
+            disk_free_bytes: space.free_bytes,
+            disk_total_bytes: space.total_bytes,
+            replicas: self.replica_reports(),
+            standing: self.leaders.eligibility(),
+            moves: self.leaders.tell(),
+            ..self.ctx.directory.exchange()
+        }
+    }
+
+    /// Takes in a peer's report, or says why the peer must stop.
+    pub(crate) fn take_exchange(&self, node: NodeId, exchange: &Exchange) -> Result<(), Refusal> {
+        self.ctx.directory.hear(node, exchange)?;
+        // Log times first: with a majority of clocks, a shard without log time would take theirs.
+        for replica in &exchange.replicas {
+            if let (Some(shard), Some(time)) =
+                (self.replicas.of_group(replica.group), replica.log_time)
+            {
+                shard.time().observe_received(time);
+            }
+        }
+        self.peer_reports.hear(node, exchange);
+        self.leaders.hear(node, exchange.standing, &exchange.moves);
+        self.replicas.observe_clock(node, exchange.wall_ms);
+        Ok(())
+    }
+
+    pub(crate) fn node_reports(&self) -> Vec<NodeFacts> {
+        let (me, table) = (self.ctx.me(), self.ctx.table());
         let of = |status: NodeStatus| {
             let mut facts = match status.node {
-                node if node == me => self.own_facts(),
-                node => self.peer_facts(node, status.heard_ms_ago),
+                node if node == me => self.own_report(),
+                node => self.peer_report(node, status.heard_ms_ago),
             };
-            // One that has not said is where it was.
+            // A node that names no zone keeps the one in the map.
             let record = table.meta().nodes().get(&status.node).filter(|_| facts.zone.is_empty());
             if let Some(record) = record {
                 facts.zone.clone_from(&record.zone);
@@ -104,16 +117,16 @@ impl Inner {
         nodes
     }
 
-    fn shard_facts(&self) -> Vec<ShardFacts> {
-        let (nodes, table) = (self.node_facts(), self.table());
-        let peer = |node| self.transport().peer(node);
+    fn shard_reports(&self) -> Vec<ShardFacts> {
+        let (nodes, table) = (self.node_reports(), self.ctx.table());
+        let peer = |node| self.ctx.transport().peer(node);
         let in_touch = |node| peer(node).is_none_or(|peer| peer.unreachable().is_none());
         let of = |(shard, record): (&ShardId, &ShardRecord)| {
             let replica = |node: &NodeId| {
                 let facts = nodes.iter().find(|facts| facts.node == *node);
-                let told =
+                let report =
                     facts.and_then(|it| it.replicas.iter().find(|it| it.group == record.group));
-                (*node, facts.and_then(|facts| facts.told_ms_ago), told.cloned())
+                (*node, facts.and_then(|facts| facts.told_ms_ago), report.cloned())
             };
             let keepers: Vec<NodeId> =
                 table.meta().replicas(*shard).into_iter().map(ReplicaId::node).collect();
@@ -128,20 +141,20 @@ impl Inner {
         table.meta().shards().iter().map(of).collect()
     }
 
-    /// Returns the shards that a node leads by its own word, if it has said anything lately.
-    pub(super) fn led_by(&self, node: NodeId) -> Vec<ShardId> {
-        let facts = self.node_facts().into_iter().find(|it| it.node == node && it.is_fresh());
+    /// Returns the shards that a node leads according to its report, if that is fresh.
+    pub(crate) fn led_by(&self, node: NodeId) -> Vec<ShardId> {
+        let facts = self.node_reports().into_iter().find(|it| it.node == node && it.is_fresh());
         let replicas = facts.map(|facts| facts.replicas).unwrap_or_default().into_iter();
         replicas.filter(|replica| replica.leads).map(|replica| replica.group.shard).collect()
     }
 
-    /// Returns what placement goes by: who can be reached from here, and how much there is of what.
-    pub(super) fn cluster_state(&self) -> ClusterState {
-        let peers = self.transport().peers().into_iter().filter(Peer::is_connected);
-        let reachable = peers.map(|peer| peer.node()).chain([self.me()]).collect();
+    /// Returns the input for placement: reachable nodes, shard sizes, free disk space.
+    pub(crate) fn cluster_state(&self) -> ClusterState {
+        let peers = self.ctx.transport().peers().into_iter().filter(Peer::is_connected);
+        let reachable = peers.map(|peer| peer.node()).chain([self.ctx.me()]).collect();
         let (mut bytes, mut free_bytes) = (BTreeMap::new(), BTreeMap::new());
         let mut ailing = BTreeSet::new();
-        for facts in self.node_facts() {
+        for facts in self.node_reports() {
             if 0 < facts.disk_total_bytes {
                 free_bytes.insert(facts.node, facts.disk_free_bytes);
             }
@@ -157,45 +170,44 @@ impl Inner {
         ClusterState { reachable, bytes, ailing, free_bytes }
     }
 
-    fn own_facts(&self) -> NodeFacts {
-        let space = self.directory.space();
+    fn own_report(&self) -> NodeFacts {
+        let space = self.ctx.directory.space();
         NodeFacts {
-            node: self.me(),
-            zone: self.config.zone.clone().unwrap_or_default(),
+            node: self.ctx.me(),
+            zone: self.ctx.config.zone.clone().unwrap_or_default(),
             build: BUILD.to_owned(),
             heard_ms_ago: Some(0),
             told_ms_ago: Some(0),
             disk_free_bytes: space.free_bytes,
             disk_total_bytes: space.total_bytes,
-            replicas: self.replica_facts(),
+            replicas: self.replica_reports(),
             lag_entries: None,
         }
     }
 
-    fn peer_facts(&self, node: NodeId, heard_ms_ago: Option<u64>) -> NodeFacts {
-        let announced = self.transport().peer(node).as_ref().and_then(Peer::announced);
+    fn peer_report(&self, node: NodeId, heard_ms_ago: Option<u64>) -> NodeFacts {
+        let announced = self.ctx.transport().peer(node).as_ref().and_then(Peer::announced);
         let (zone, build) = announced.map(|it| (it.zone, it.build)).unwrap_or_default();
-        let told = self.peer_reports.told().get(&node).cloned();
-        let age =
-            |told: &PeerReport| u64::try_from(told.at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let report = self.peer_reports.latest().get(&node).cloned();
         NodeFacts {
             node,
             zone,
             build,
             heard_ms_ago,
-            told_ms_ago: told.as_ref().map(age),
-            disk_free_bytes: told.as_ref().map_or(0, |told| told.disk_free_bytes),
-            disk_total_bytes: told.as_ref().map_or(0, |told| told.disk_total_bytes),
-            replicas: told.map(|told| told.replicas).unwrap_or_default(),
+            told_ms_ago: report.as_ref().map(|report| elapsed_ms(report.at)),
+            disk_free_bytes: report.as_ref().map_or(0, |report| report.disk_free_bytes),
+            disk_total_bytes: report.as_ref().map_or(0, |report| report.disk_total_bytes),
+            replicas: report.map(|report| report.replicas).unwrap_or_default(),
             lag_entries: None,
         }
     }
 
-    /// Returns what peers are told of the replicas here, those that cannot be opened included.
-    pub(super) fn replica_facts(&self) -> Vec<ReplicaFacts> {
-        let (me, table) = (self.me(), self.table());
-        let mut facts: Vec<_> = self.shards().iter().map(|it| self.facts_of(it)).collect();
-        let absent: Vec<ShardId> = self.absent().keys().copied().collect();
+    /// Reports the local replicas, including those that cannot be opened.
+    fn replica_reports(&self) -> Vec<ReplicaFacts> {
+        let (me, table) = (self.ctx.me(), self.ctx.table());
+        let mut facts: Vec<_> =
+            self.replicas.all().iter().map(|it| self.replica_report(it)).collect();
+        let absent = self.replicas.absent_shards();
         facts.extend(absent.into_iter().filter_map(|shard| {
             let replicas = table.meta().replicas(shard);
             Some(ReplicaFacts {
@@ -215,7 +227,7 @@ impl Inner {
         facts
     }
 
-    fn facts_of(&self, shard: &Shard) -> ReplicaFacts {
+    fn replica_report(&self, shard: &Shard) -> ReplicaFacts {
         let role = shard.role();
         let followers = shard.followers().unwrap_or_default().into_iter();
         let behind = followers.filter(|it| 0 < it.lag_entries).take(limits::NODES_MAX);
@@ -227,7 +239,7 @@ impl Inner {
             group: shard.group(),
             replica: shard.me(),
             role,
-            leads: role == Role::Leader && self.is_confirmed(shard),
+            leads: role == Role::Leader && self.replicas.is_confirmed(shard),
             log_time: shard.time().current(),
             last: shard.log().state().last.map(|last| last.index),
             applied: applied.map(|applied| applied.index),
@@ -238,10 +250,8 @@ impl Inner {
     }
 }
 
-/// Finds how far each node is behind the leaders of its replicas.
-///
-/// The leaders say so: two positions that two nodes told at different moments would differ by all
-/// that was written between them.
+/// Fills in each node's lag from the leaders' reports. Comparing two nodes' log positions would
+/// count what was written between their reports.
 fn find_lags(nodes: &mut [NodeFacts]) {
     let fresh = nodes.iter().filter(|node| node.is_fresh());
     let leaders = fresh.flat_map(|node| &node.replicas).filter(|replica| replica.leads);

@@ -1,6 +1,4 @@
-//! Claims that are refused, lost, released and taken by several at once (D8).
-//!
-//! Founding again after a refusal, founding twice at once, and addresses that are wrong.
+//! Bootstrap: refusals, concurrent calls, interruptions, and addresses that are wrong or change.
 
 use super::*;
 use crate::transport::bootstrap::Release;
@@ -23,8 +21,8 @@ fn a_node_by_itself_is_its_own_majority() {
         sleep(PATIENCE).await;
         assert_eq!(hosts[0].node.unready(), None, "also when nobody has written for long");
         hosts[0].put(1).await.expect("it needs nobody else");
-        let table = hosts[0].node.inner.table();
-        assert_eq!(table.meta().release(), crate::node::facts::release(), "every node runs it");
+        let table = hosts[0].node.inner.ctx.table();
+        assert_eq!(table.meta().release(), own_release(), "every node runs it");
     });
 }
 
@@ -82,11 +80,11 @@ fn claimed_node_is_not_free_after_its_disk_failed() {
     with_hosts(1, |hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
         hosts[0].disk.fail_next_sync();
-        let claimed = inner.claimed_by_peer(claim(7, 0, &[0, 1, 2]).encode()).await;
+        let claimed = inner.bootstrap.handle_claim(claim(7, 0, &[0, 1, 2]).encode()).await;
         assert_eq!(claimed.expect_err("nobody knows").reason, Reason::NotNow);
         assert!(hosts[0].has_failed().await.is_some());
         for cluster in [7, 8] {
-            let released = inner.released_by_peer(release(cluster)).await;
+            let released = inner.bootstrap.handle_release(release(cluster)).await;
             assert_eq!(released.expect_err("nobody knows").reason, Reason::NotNow);
         }
         let error = hosts[0].init(&[0, 1, 2]).await.expect_err("its disk failed");
@@ -97,9 +95,9 @@ fn claimed_node_is_not_free_after_its_disk_failed() {
 #[test]
 fn nobody_joins_without_a_claim() {
     with_hosts(1, |hosts, _fabric| async move {
-        let error = hosts[0].node.inner.join().await.expect_err("it was never claimed");
+        let error = hosts[0].node.inner.membership.join().await.expect_err("it was never claimed");
         assert!(error.contains("claimed no more"), "{error}");
-        assert!(hosts[0].node.inner.shard(ShardId::META).is_none());
+        assert!(hosts[0].node.inner.replicas.get(ShardId::META).is_none());
     });
 }
 
@@ -119,7 +117,7 @@ fn found_twice_at_once(later: Duration) {
             // Host 2 has refused the first call by then: it was asked after host 1, and each of the two
             // takes eight ways of 20 ms, to connect, to shake hands twice and to be asked.
             sleep(Duration::from_millis(350)).await;
-            let freed = hosts[2].node.inner.released_by_peer(release(9)).await;
+            let freed = hosts[2].node.inner.bootstrap.handle_release(release(9)).await;
             assert_eq!(freed, Ok(Verdict::Done));
         };
         let (first, second, ()) = tokio::join!(hosts[0].init(&[0, 1, 2]), second, free);
@@ -143,7 +141,7 @@ fn two_calls_through_one_node_do_not_cross() {
 #[test]
 fn a_call_that_would_wait_for_another_too_long_changes_nothing() {
     with_hosts(3, |hosts, _fabric| async move {
-        let turn = Arc::clone(&hosts[0].node.inner.founding).lock_owned().await;
+        let turn = hosts[0].node.inner.bootstrap.lock().await;
         let error = hosts[0].init(&[0, 1, 2]).await.expect_err("another founds");
         assert!(matches!(error, InitError::NotBegun(_)), "{error}");
         assert!(error.to_string().contains("this one changed nothing"), "{error}");
@@ -157,12 +155,12 @@ fn a_node_that_founds_is_not_released_under_its_call() {
     with_hosts(3, |hosts, _fabric| async move {
         hosts[1].take(&claim(7, 1, &[0, 1, 2])).await;
         let inner = &hosts[1].node.inner;
-        let turn = Arc::clone(&inner.founding).lock_owned().await;
-        let refused = inner.released_by_peer(release(7)).await.expect_err("it founds");
+        let turn = inner.bootstrap.lock().await;
+        let refused = inner.bootstrap.handle_release(release(7)).await.expect_err("it founds");
         assert_eq!(refused.reason, Reason::NotNow);
         assert!(hosts[1].is_claimed());
         drop(turn);
-        assert_eq!(inner.released_by_peer(release(7)).await, Ok(Verdict::Done));
+        assert_eq!(inner.bootstrap.handle_release(release(7)).await, Ok(Verdict::Done));
         assert!(!hosts[1].is_claimed());
     });
 }
@@ -190,17 +188,17 @@ fn a_release_whose_connection_breaks_is_carried_out() {
     with_hosts(1, |hosts, _fabric| async move {
         hosts[0].take(&claim(7, 0, &[0, 1, 2])).await;
         let inner = &hosts[0].node.inner;
-        let mut releasing = Box::pin(inner.released_by_peer(release(7)));
+        let mut releasing = Box::pin(inner.bootstrap.handle_release(release(7)));
         while futures_util::poll!(&mut releasing).is_pending() {
             tokio::task::yield_now().await;
-            if inner.shard(ShardId::META).is_some_and(|shard| shard.halted().is_some()) {
+            if inner.replicas.get(ShardId::META).is_some_and(|shard| shard.halted().is_some()) {
                 break;
             }
         }
         drop(releasing);
         sleep(Duration::from_secs(1)).await;
         assert!(!hosts[0].is_claimed());
-        assert!(inner.shard(ShardId::META).is_none());
+        assert!(inner.replicas.get(ShardId::META).is_none());
         hosts[0].take(&claim(8, 0, &[0, 1, 2])).await;
         assert_eq!(hosts[0].has_failed().await, None);
     });
@@ -213,8 +211,8 @@ fn a_node_that_cannot_take_its_place_again_must_stop() {
         let unreadable = Some((ShardId::META, io::ErrorKind::Other));
         *hosts[0].unreadable.lock().expect("nobody panics") = unreadable;
         let inner = &hosts[0].node.inner;
-        let log = inner.directory.wal().group(GroupId::first(ShardId::META));
-        let mut releasing = Box::pin(inner.released_by_peer(release(7)));
+        let log = inner.ctx.directory.wal().group(GroupId::first(ShardId::META));
+        let mut releasing = Box::pin(inner.bootstrap.handle_release(release(7)));
         assert!(futures_util::poll!(&mut releasing).is_pending());
         // It runs after the release has begun to stop the replica, and before that has stopped.
         runtime::spawn(async move {
@@ -254,11 +252,11 @@ fn a_release_of_another_cluster_leaves_the_replica_alone() {
     with_hosts(3, |hosts, _fabric| async move {
         hosts[1].take(&claim(7, 1, &[0, 1, 2])).await;
         let inner = &hosts[1].node.inner;
-        assert!(inner.shard(ShardId::META).is_some(), "it was claimed");
+        assert!(inner.replicas.get(ShardId::META).is_some(), "it was claimed");
         let cluster = ClusterId(1);
         let body = Release { cluster }.encode();
-        inner.released_by_peer(body).await.expect("it is answered");
-        assert!(inner.shard(ShardId::META).is_some(), "it is still claimed");
+        inner.bootstrap.handle_release(body).await.expect("it is answered");
+        assert!(inner.replicas.get(ShardId::META).is_some(), "it is still claimed");
     });
 }
 
@@ -266,8 +264,8 @@ fn a_release_of_another_cluster_leaves_the_replica_alone() {
 fn joining_twice_at_once_opens_one_replica() {
     with_hosts(3, |mut hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
-        inner.directory.claim(claim(7, 0, &[0, 1, 2])).await.expect("it is free");
-        let (one, other) = tokio::join!(inner.join(), inner.join());
+        inner.ctx.directory.claim(claim(7, 0, &[0, 1, 2])).await.expect("it is free");
+        let (one, other) = tokio::join!(inner.membership.join(), inner.membership.join());
         one.expect("it is claimed");
         other.expect("it is claimed");
         let Host { life, node, .. } = hosts.remove(0);
@@ -435,7 +433,7 @@ fn a_node_that_moved_is_found_where_it_is() {
         moved.ready().await;
         let told = timeout(PATIENCE, async {
             loop {
-                let table = hosts[0].node.inner.table();
+                let table = hosts[0].node.inner.ctx.table();
                 let record = &table.meta().nodes()[&NodeId(3)];
                 if record.addresses.peer == "m5:7401" {
                     return record.addresses.http.clone();
@@ -490,7 +488,7 @@ fn a_cluster_whose_nodes_moved_at_the_same_time_heals() {
                 for (index, host) in hosts.iter().enumerate() {
                     let listed = |index: usize| {
                         let node = NodeId(u32::try_from(index + 1).expect("few"));
-                        host.node.inner.table().meta().nodes()[&node].addresses.peer.clone()
+                        host.node.inner.ctx.table().meta().nodes()[&node].addresses.peer.clone()
                     };
                     while (0..3).any(|index| listed(index) != place(index).0) {
                         sleep(Duration::from_millis(10)).await;

@@ -41,7 +41,7 @@ fn watch_resumes_after_every_event_at_any_node() {
         for host in &hosts {
             host.ready().await;
         }
-        let without = hosts.iter().find(|it| it.node.inner.shard(SHARD).is_none()).unwrap();
+        let without = hosts.iter().find(|it| it.node.inner.replicas.get(SHARD).is_none()).unwrap();
         write(&hosts[0], "w/before").await;
         let mut live = open(without, None).await;
         let mut position = live.position();

@@ -1,8 +1,4 @@
-//! Requests that another node carries out, and those that must not be forwarded.
-//!
-//! Links as they are: narrow ones, and long ones.
-//!
-//! Waiting for keys: who is woken, how many may wait, and where.
+//! Forwarded and redirected requests, slow links, and waits for keys.
 
 use std::sync::atomic::AtomicUsize;
 
@@ -12,6 +8,7 @@ use crate::command::transaction::{Step, Transaction};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::node::api::{Bound, UnknownOutcome};
 use crate::node::call::Waiting;
+use crate::node::routing::forward;
 use crate::shard::waits::KeyWait;
 use crate::types::Revision;
 
@@ -51,8 +48,8 @@ fn a_request_that_was_forwarded_twice_is_refused() {
         let mut body = forward::encode_request(&Operation::Write(put("k", 1)), left).to_vec();
         assert_eq!(body[1], 1, "the hop count comes second");
         body[1] = 2;
-        let node = hosts[leader].node.inner.me();
-        let peer = hosts[follower].node.inner.transport().peer(node).expect("it is a peer");
+        let node = hosts[leader].node.inner.ctx.me();
+        let peer = hosts[follower].node.inner.ctx.transport().peer(node).expect("it is a peer");
         let asked = peer.request(Kind::Forward, GroupId::first(SHARD), body.into());
         let refused = asked.expect("they are connected").await.expect_err("it hopped twice");
         let NoAnswer::Refused(refused) = refused else { panic!("{refused}") };
@@ -65,8 +62,8 @@ fn a_request_that_was_forwarded_twice_is_refused() {
 fn a_change_that_names_another_shard_than_its_frame_is_refused() {
     with_hosts(3, |hosts, _fabric| async move {
         let (leader, follower) = founded(&hosts).await;
-        let node = hosts[leader].node.inner.me();
-        let peer = hosts[follower].node.inner.transport().peer(node).expect("it is a peer");
+        let node = hosts[leader].node.inner.ctx.me();
+        let peer = hosts[follower].node.inner.ctx.transport().peer(node).expect("it is a peer");
         let command = Command::Own { slots: Vec::new(), epoch: Epoch(9) };
         let change = |shard| Operation::Change { shard, command: command.clone() };
         for operation in [change(ShardId::META), change(ShardId(2)), Operation::MapVersion] {
@@ -136,7 +133,7 @@ fn a_transaction_that_only_reads_is_never_in_doubt() {
 fn a_request_that_is_not_to_be_forwarded_learns_who_leads() {
     with_hosts(3, |hosts, _fabric| async move {
         let (leader, follower) = founded(&hosts).await;
-        let led_by = hosts[leader].node.inner.me();
+        let led_by = hosts[leader].node.inner.ctx.me();
         let deadline = || Instant::now() + PATIENCE;
         for route in [Route::Redirect, Route::Local] {
             let [here, there] = [leader, follower].map(|host| hosts[host].node.via(route));
@@ -151,7 +148,7 @@ fn a_request_that_is_not_to_be_forwarded_learns_who_leads() {
             match route {
                 Route::Local => {
                     let read = read.expect("a replica is enough");
-                    assert_eq!(read.facts.node, hosts[follower].node.inner.me());
+                    assert_eq!(read.facts.node, hosts[follower].node.inner.ctx.me());
                 }
                 Route::Proxy | Route::Redirect => assert_eq!(read, Err(expected)),
             }
@@ -159,7 +156,7 @@ fn a_request_that_is_not_to_be_forwarded_learns_who_leads() {
             let key = Key::try_from(Bytes::from("k")).expect("the key is short");
             let stale = Consistency::Stale { max_staleness: None, min_applied: None };
             let stale = there.get(key, stale, deadline()).await.expect("any replica takes it");
-            assert_eq!(stale.facts.node, hosts[follower].node.inner.me());
+            assert_eq!(stale.facts.node, hosts[follower].node.inner.ctx.me());
         }
     });
 }
@@ -183,7 +180,7 @@ fn a_node_without_a_replica_names_one_that_has_it() {
                 match hosts[at].node.wait_for(&key).expect("it knows who has a replica") {
                     Waiting::Here(_place) => {}
                     Waiting::Elsewhere(there) => {
-                        assert!(hosts[at].node.inner.shard(there.shard).is_none());
+                        assert!(hosts[at].node.inner.replicas.get(there.shard).is_none());
                         let local = hosts[at].node.via(Route::Local);
                         let deadline = Instant::now() + PATIENCE;
                         let read = local.get(key, Consistency::Linearizable, deadline).await;
@@ -195,13 +192,13 @@ fn a_node_without_a_replica_names_one_that_has_it() {
                 match node.write(put(&name, 1), Instant::now() + PATIENCE).await {
                     Ok(_) => break,
                     Err(RequestError::Elsewhere(Elsewhere { shard, node, leads, .. })) => {
-                        assert_eq!(leads, hosts[at].node.inner.shard(shard).is_some());
+                        assert_eq!(leads, hosts[at].node.inner.replicas.get(shard).is_some());
                         named += usize::from(!leads);
                         at = hosts
                             .iter()
-                            .position(|host| host.node.inner.me() == node)
+                            .position(|host| host.node.inner.ctx.me() == node)
                             .expect("it is one of them");
-                        assert!(hosts[at].node.inner.shard(shard).is_some());
+                        assert!(hosts[at].node.inner.replicas.get(shard).is_some());
                     }
                     Err(other) => panic!("{other}"),
                 }
@@ -223,7 +220,7 @@ fn a_request_that_is_not_to_be_forwarded_waits_for_a_leader() {
         match node.via(Route::Redirect).write(put("k", 1), deadline).await {
             Ok(_) => {}
             Err(RequestError::Elsewhere(Elsewhere { node: now, .. })) => {
-                assert_ne!(now, hosts[leader].node.inner.me());
+                assert_ne!(now, hosts[leader].node.inner.ctx.me());
             }
             Err(other) => panic!("{other}"),
         }
@@ -254,7 +251,7 @@ async fn fill(host: &Host, number: usize, bytes: usize) -> Result<(), String> {
 
 /// Returns how far a host's replica of the shard has come.
 fn applied(host: &Host) -> Option<LogPosition> {
-    host.node.inner.shard(SHARD).and_then(|shard| shard.content().position)
+    host.node.inner.replicas.get(SHARD).and_then(|shard| shard.content().position)
 }
 
 #[test]
@@ -305,7 +302,7 @@ fn slow_follower_does_not_stop_writes_and_catches_up_later() {
 
 /// Reads and writes through all hosts, and checks that nobody is deposed meanwhile.
 async fn serves(hosts: &[Host]) {
-    let term = || hosts[0].node.inner.shard(SHARD).expect("it is open").leadership().term;
+    let term = || hosts[0].node.inner.replicas.get(SHARD).expect("it is open").leadership().term;
     let before = term();
     for round in 0..15 {
         for host in hosts {
@@ -326,7 +323,7 @@ fn a_round_trip_of_a_hundred_milliseconds_is_carried() {
         fabric.set_latency(way, way);
         sleep(PATIENCE).await;
         serves(&hosts).await;
-        for peer in hosts[other].node.inner.transport().peers() {
+        for peer in hosts[other].node.inner.ctx.transport().peers() {
             let round_trip = peer.round_trip().expect("it was measured");
             assert!((2 * way..3 * way).contains(&round_trip), "{round_trip:?}");
         }
@@ -346,7 +343,8 @@ fn a_killed_leader_is_soon_replaced_by_one_that_stays() {
         for round in 0..crate::rounds(KILLS) {
             hosts.iter().for_each(|host| host.disk.set_sync_latency(Duration::from_millis(10)));
             sleep(Duration::from_millis(3_000 + 37 * round)).await;
-            let leads = |host: &Host| host.node.inner.shard(SHARD).expect("it is open").leads();
+            let leads =
+                |host: &Host| host.node.inner.replicas.get(SHARD).expect("it is open").leads();
             let leader = hosts.iter().position(leads).expect("somebody leads");
             let killed = Instant::now();
             let disk = hosts.remove(leader).stop().await;
@@ -442,7 +440,7 @@ fn a_replica_that_has_halted_sends_who_would_wait_to_the_leader() {
     with_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         b.shard().stop().await;
         match b.node().wait_for(&key()) {
-            Ok(Waiting::Elsewhere(there)) => assert_eq!(there.node, a.node().inner.me()),
+            Ok(Waiting::Elsewhere(there)) => assert_eq!(there.node, a.node().inner.ctx.me()),
             other => panic!("nobody would be woken there: {other:?}"),
         }
     });

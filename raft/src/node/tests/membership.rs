@@ -134,10 +134,10 @@ fn node_rejoins_after_all_others_were_replaced() {
 #[test]
 fn a_node_without_a_map_goes_by_its_claim() {
     with_hosts(3, |hosts, _fabric| async move {
-        let is_news = |node| hosts[1].node.inner.is_news(NodeId(node));
+        let is_news = |node| hosts[1].node.inner.membership.is_newer_than_map(NodeId(node));
         assert!(!is_news(4), "it belongs to nobody");
         hosts[1].take(&claim(7, 1, &[0, 1, 2])).await;
-        assert!(!hosts[1].node.inner.table().is_known());
+        assert!(!hosts[1].node.inner.ctx.table().is_known());
         assert_eq!([1, 3, 4].map(is_news), [false, false, true]);
     });
 }
@@ -147,8 +147,8 @@ fn a_drained_node_gives_its_leaders_away_before_the_drain_ends() {
     with_hosts(3, |hosts, _fabric| async move {
         hosts[0].init(&[0, 1, 2]).await.expect("all are free");
         every_shard_serves(&hosts, 6).await;
-        let drained = hosts[0].node.inner.me();
-        let led = || hosts[0].node.inner.led_by(drained);
+        let drained = hosts[0].node.inner.ctx.me();
+        let led = || hosts[0].node.inner.monitor.led_by(drained);
         assert!(!led().is_empty(), "it leads its share");
         hosts[1].carry_out(&ChangeRequest::Drain { node: drained }).await;
         assert_eq!(led(), [], "it leads nothing");
@@ -169,8 +169,8 @@ fn a_drain_does_not_end_on_old_news() {
     with_hosts(3, |hosts, _fabric| async move {
         hosts[0].init(&[0, 1, 2]).await.expect("all are free");
         for host in &hosts[1..] {
-            let node = host.node.inner.me();
-            let leads = || host.node.inner.led_by(node);
+            let node = host.node.inner.ctx.me();
+            let leads = || host.node.inner.monitor.led_by(node);
             timeout(PATIENCE, async {
                 while leads().is_empty() {
                     sleep(Duration::from_millis(10)).await;
@@ -309,16 +309,20 @@ fn repeated_change_request_is_idempotent() {
 
 /// Gives the shard's replica on one host to another.
 async fn move_replica(hosts: &[Host], from: usize, to: usize) {
-    let me = |host: usize| hosts[host].node.inner.me();
+    let me = |host: usize| hosts[host].node.inner.ctx.me();
     let moved = timeout(PATIENCE, async {
         loop {
             let inner = &hosts[to].node.inner;
-            let (at, replicas) = (inner.table().version(), inner.table().meta().replicas(SHARD));
+            let (at, replicas) =
+                (inner.ctx.table().version(), inner.ctx.table().meta().replicas(SHARD));
             let nodes = replicas.iter().map(|replica| replica.node());
             let nodes = nodes.map(|node| if node == me(from) { me(to) } else { node }).collect();
             let decision = Box::new(Decision::Place { shard: SHARD, nodes });
             let place = MetaCommand::Decide { at, decision };
-            if matches!(inner.change_map(place, Instant::now() + PATIENCE).await, Ok((_, true))) {
+            if matches!(
+                inner.router.change_map(place, Instant::now() + PATIENCE).await,
+                Ok((_, true))
+            ) {
                 return;
             }
             sleep(Duration::from_millis(50)).await;
@@ -331,7 +335,7 @@ async fn move_replica(hosts: &[Host], from: usize, to: usize) {
 fn leftover_snapshots_of_removed_replicas_are_erased_at_start() {
     with_hosts(4, |mut hosts, fabric| async move {
         founded(&hosts).await;
-        let has = |host: &Host| host.node.inner.shard(SHARD).is_some();
+        let has = |host: &Host| host.node.inner.replicas.get(SHARD).is_some();
         let from = hosts.iter().position(has).expect("three have it");
         let to = hosts.iter().position(|host| !has(host)).expect("one has not");
         hosts[from].put(1).await.expect("it serves");
@@ -341,8 +345,8 @@ fn leftover_snapshots_of_removed_replicas_are_erased_at_start() {
         hosts[from].keeps_snapshots.store(true, Ordering::Relaxed);
         move_replica(&hosts, from, to).await;
         let group = GroupId::first(SHARD);
-        let log = |host: &Host| host.node.inner.directory.wal().group(group).state().last;
-        let snapshots = |host: &Host| host.node.inner.seams.snapshots.list(group);
+        let log = |host: &Host| host.node.inner.ctx.directory.wal().group(group).state().last;
+        let snapshots = |host: &Host| host.node.inner.ctx.seams.snapshots.list(group);
         let cut_off = timeout(PATIENCE, async {
             while log(&hosts[from]).is_some() {
                 sleep(Duration::from_millis(10)).await;
@@ -369,7 +373,7 @@ async fn with_a_full_newcomer(hosts: &[Host]) -> OperationId {
     }
     hosts[3].disk.fill(50_000);
     // It looks once in a while.
-    while 50_000 < hosts[3].node.inner.directory.space().free_bytes {
+    while 50_000 < hosts[3].node.inner.ctx.directory.space().free_bytes {
         sleep(Duration::from_millis(100)).await;
     }
     let adding = hosts[0].begin(&add(3)).await.expect("it is free");

@@ -1,18 +1,4 @@
-//! Nodes in simulation: the hosts that these tests start, and how they are founded.
-//!
-//! ```text
-//!   founding claims    a cluster comes about, or does not
-//!   forwarding         requests that other nodes carry out
-//!   reads stale waits  what reads promise, and waiting for a key to change
-//!   many_shards        several shards at once
-//!   networks           slow links and distant nodes
-//!   facts              what nodes know of each other
-//!   channels           messages between them
-//!   feed               watches
-//!   replicas           opening and losing them
-//!   disk               slow ones, full ones, and those that take no files
-//!   stops              the end
-//! ```
+//! Nodes in simulation: the hosts that the tests start, and helpers to bootstrap them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,11 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::api::{Elsewhere, InitRequest, Refusal, WriteResult};
+use super::api::{
+    Consistency, Elsewhere, InitAnswer, InitError, InitRequest, Operation, ReadAnswer, Refusal,
+    RequestError, WriteAnswer, WriteResult,
+};
 use super::*;
 use crate::clock::SimClock;
-use crate::command::Condition;
 use crate::command::meta::Phase;
+use crate::command::{Command, Condition};
 use crate::disk::SimDisk;
 use crate::limits;
 use crate::net::sim::Fabric;
@@ -38,18 +27,18 @@ use crate::snapshot::{
 use crate::transport::bootstrap::{Claim, Verdict};
 use crate::transport::frame::{Kind, Reason};
 use crate::transport::link::NoAnswer;
-use crate::types::{ClusterId, Epoch, LogPosition, Value};
+use crate::types::{Epoch, GroupId, Key, LogPosition, ShardId, Value};
 
+mod bootstrap;
 mod channels;
 mod eviction;
-mod facts;
 mod feed;
 mod forwarding;
-mod founding;
 mod membership;
 mod namespaces;
 mod reads;
 mod replicas;
+mod reports;
 mod stale;
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -338,7 +327,7 @@ impl Host {
 
     /// Returns the groups that the log here knows of.
     fn groups(&self) -> Vec<GroupId> {
-        self.node.inner.directory.wal().groups()
+        self.node.inner.ctx.directory.wal().groups()
     }
 
     /// Waits until the node is ready and has a replica of each of `shards` and of the meta shard.
@@ -363,9 +352,9 @@ impl Host {
         assert!(ready.await.is_ok(), "not ready: {:?}", self.node.unready());
     }
 
-    /// Is claimed by a founder that then goes away.
+    /// Is claimed by a coordinator that then goes away.
     async fn take(&self, claim: &Claim) {
-        let verdict = self.node.inner.claimed_by_peer(claim.encode()).await;
+        let verdict = self.node.inner.bootstrap.handle_claim(claim.encode()).await;
         assert_eq!(verdict.expect("it is answered"), Verdict::Done);
     }
 
@@ -388,14 +377,14 @@ impl Host {
 /// The only data shard of a cluster with one.
 const SHARD: ShardId = ShardId(1);
 
-/// Founds a cluster of all hosts with one data shard, and returns the indexes of its leader and of a
-/// follower.
+/// Creates a cluster with one data shard. Returns the indexes of its leader and of a follower.
 async fn founded(hosts: &[Host]) -> (usize, usize) {
     let all: Vec<usize> = (0..hosts.len()).collect();
     let one = InitRequest { shards: 1, ..request(&all) };
     let answer = hosts[0].node.init(one, Instant::now() + PATIENCE).await;
     answer.expect("all are free");
-    let leads = |host: &&Host| host.node.inner.shard(SHARD).is_some_and(|shard| shard.leads());
+    let leads =
+        |host: &&Host| host.node.inner.replicas.get(SHARD).is_some_and(|shard| shard.leads());
     let leader = hosts.iter().position(|host| leads(&host)).expect("founding elects one");
     (leader, (leader + 1) % hosts.len())
 }

@@ -81,7 +81,7 @@ fn shards_catch_up_with_a_change_that_was_cut_off() {
         all.set(namespace("page", Some(10), Policy::AllKeysLfu)).unwrap();
         all.version = 1;
         let command = MetaCommand::Namespaces(all.into());
-        hosts[0].node.inner.change_settings(command, Instant::now() + PATIENCE).await.unwrap();
+        hosts[0].node.change_settings(command, Instant::now() + PATIENCE).await.unwrap();
         check_equal(&hosts).await;
         assert!(get(&hosts[0], "page").await.is_none());
     });

@@ -1,12 +1,4 @@
-//! Replicas that cannot be opened, and snapshots in turn.
-//!
-//! Disks that are slow, full, or take no files: what waits for them, and what goes on.
-//!
-//! The log at work, with more in it than memory keeps.
-//!
-//! Many shards on one node.
-//!
-//! Nodes that stop while others ask them.
+//! Opening and losing replicas, slow and full disks, and stopping a node.
 
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -15,6 +7,7 @@ use super::*;
 use crate::disk::sim::Refused;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::node::snapshot::SnapshotFailure;
+use crate::runtime::watch;
 use crate::transport::exchange::Eligibility;
 use crate::types::{ReplicaId, Role};
 
@@ -116,12 +109,12 @@ fn a_snapshot_that_waits_for_its_turn_says_so_and_comes() {
     with_hosts(3, |hosts, _fabric| async move {
         let (leader, _) = founded(&hosts).await;
         let inner = &hosts[leader].node.inner;
-        let turn = inner.snapshot_queue.pressed().await;
+        let turn = inner.replicas.queues().0.pressed().await;
         let deadline = Instant::now() + Duration::from_secs(1);
         let waits = hosts[leader].node.snapshot(SHARD, deadline).await;
         assert_eq!(waits, Err(SnapshotFailure::Waiting { shard: SHARD }));
         // The meta shard stops while it waits for the turn after that.
-        let meta = inner.shard(ShardId::META).expect("it was founded");
+        let meta = inner.replicas.get(ShardId::META).expect("it was founded");
         meta.ask_snapshot().expect("nobody else asks");
         sleep(Duration::from_millis(10)).await;
         meta.stop().await;
@@ -137,14 +130,17 @@ fn replaced_replica_is_closed_before_its_log_is_erased() {
         let inner = &hosts[0].node.inner;
         let group = GroupId::first(SHARD);
         let [first, second] = [1, 2].map(|counter| ReplicaId::new(NodeId(1), counter));
-        assert!(inner.hold(group, first).await.expect("there is room"));
-        inner.opened(group).await;
+        assert!(inner.replicas.begin_opening(group, first).await.expect("there is room"));
+        inner.replicas.finish_opening(group).await;
         // The log is erased, and then the disk fails: what a crash there would leave.
         *hosts[0].unreadable.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::Other));
-        inner.hold(group, second).await.expect_err("the disk does not answer");
-        assert!(!inner.hold(group, first).await.expect("there is room"), "it could open again");
+        inner.replicas.begin_opening(group, second).await.expect_err("the disk does not answer");
+        assert!(
+            !inner.replicas.begin_opening(group, first).await.expect("there is room"),
+            "it could open again"
+        );
         hosts[0].unreadable.lock().expect("nobody panics").take();
-        assert!(inner.hold(group, second).await.expect("there is room"));
+        assert!(inner.replicas.begin_opening(group, second).await.expect("there is room"));
     });
 }
 
@@ -169,7 +165,7 @@ fn no_thread_that_serves_asks_anything_of_the_disk() {
         let snapshot = hosts[leader].node.snapshot(SHARD, Instant::now() + PATIENCE);
         snapshot.await.expect("there is room");
         // As each does every second.
-        hosts[leader].node.inner.directory.save_memory().await.expect("there is room");
+        hosts[leader].node.inner.ctx.directory.save_memory().await.expect("there is room");
 
         let Host { node, disk, .. } = hosts.remove(follower);
         node.halt().await;
@@ -210,17 +206,17 @@ fn leaders_leave_a_disk_without_room_for_the_largest_entry() {
         let (full, inner) = (&hosts[leader], &hosts[leader].node.inner);
         full.disk.fill(28 << 10);
         let mut written = 0;
-        while inner.standing() == Eligibility::Ready {
+        while inner.leaders.eligibility() == Eligibility::Ready {
             full.put(written).await.expect("there is room");
             written += 1;
             assert!(written < 5_000, "it is never full");
         }
-        assert!(0 < inner.directory.wal().counts().disk_free_bytes, "some is left");
+        assert!(0 < inner.ctx.directory.wal().counts().disk_free_bytes, "some is left");
         sleep(NOTICED).await;
         let unready = full.node.unready().expect("it is full");
         assert!(unready.contains("disk is full"), "{unready}");
-        assert!(full.node.status().shards.iter().all(|it| it.leader != Some(inner.me())));
-        assert!(hosts[other].node.inner.leaders.is_full(inner.me()));
+        assert!(full.node.status().shards.iter().all(|it| it.leader != Some(inner.ctx.me())));
+        assert!(hosts[other].node.inner.leaders.is_full(inner.ctx.me()));
         for number in 0..50 {
             full.put(number).await.expect("others have room");
         }
@@ -245,7 +241,7 @@ fn a_node_starts_on_a_full_disk() {
             assert_eq!(hosts[2].has_failed().await, None);
         }
         hosts[2].put(2).await.expect("two of three have room");
-        assert!(hosts[2].node.inner.shard(SHARD).is_some(), "its replicas are open");
+        assert!(hosts[2].node.inner.replicas.get(SHARD).is_some(), "its replicas are open");
     });
 }
 
@@ -270,7 +266,7 @@ fn a_node_that_can_open_no_files_goes_on() {
 fn a_node_ends_when_a_task_panics_that_it_needs() {
     with_hosts(1, |hosts, _fabric| async move {
         assert_eq!(hosts[0].has_failed().await, None);
-        hosts[0].node.inner.own(runtime::spawn(async { panic!("a test") }));
+        hosts[0].node.inner.ctx.tasks.add(runtime::spawn(async { panic!("a test") }));
         let why = timeout(PATIENCE, hosts[0].node.failed()).await.expect("it is noticed");
         assert!(why.contains("a test"), "{why}");
     });
@@ -296,14 +292,15 @@ async fn fill(host: &Host, numbers: std::ops::Range<u8>) {
 
 /// Waits until a host's replica has come as far as another's, and returns the state of its log.
 async fn caught_up(host: &Host, with: &Host) -> crate::wal::GroupState {
-    let applied = |host: &Host| host.node.inner.shard(SHARD).map(|shard| shard.content().position);
+    let applied =
+        |host: &Host| host.node.inner.replicas.get(SHARD).map(|shard| shard.content().position);
     let caught_up = timeout(PATIENCE, async {
         while applied(host) != applied(with) {
             sleep(Duration::from_millis(10)).await;
         }
     });
     caught_up.await.expect("it gets there");
-    host.node.inner.directory.wal().group(GroupId::first(SHARD)).state()
+    host.node.inner.ctx.directory.wal().group(GroupId::first(SHARD)).state()
 }
 
 #[test]
@@ -317,7 +314,7 @@ fn a_follower_that_was_away_gets_entries_that_left_the_memory() {
         let disk = hosts.remove(follower).stop().await;
         let leader = leader - usize::from(follower < leader);
         fill(&hosts[leader], 2..40).await;
-        let held = hosts[leader].node.inner.directory.wal().counts().memory_bytes;
+        let held = hosts[leader].node.inner.ctx.directory.wal().counts().memory_bytes;
         assert!(held < 30 * VALUE_BYTES as u64, "the first are on disk alone: {held}");
         let back = start_on(&fabric, follower, disk, &address(follower)).await;
         let back = back.expect("it starts again");
@@ -343,7 +340,7 @@ fn a_start_applies_a_log_that_does_not_fit_in_memory() {
         for host in &hosts {
             host.ready().await;
             caught_up(host, &hosts[0]).await;
-            assert!(host.node.inner.directory.wal().counts().memory_bytes < 1_000_000);
+            assert!(host.node.inner.ctx.directory.wal().counts().memory_bytes < 1_000_000);
             assert_eq!(get(host, "key 59").await, Some(vec![59; VALUE_BYTES].into()));
         }
     });
@@ -354,7 +351,7 @@ fn a_cluster_of_many_shards_serves_and_comes_back() {
     with_hosts(3, |mut hosts, fabric| async move {
         let answer = hosts[1].init(&[0, 1, 2]).await.expect("all are free");
         assert!(answer.founded);
-        let table = hosts[1].node.inner.table();
+        let table = hosts[1].node.inner.ctx.table();
         let mut records = table.meta().shards().values();
         assert!(records.all(|record| record.phase == Phase::Active), "init waits for all");
         for host in &hosts {

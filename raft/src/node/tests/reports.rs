@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::node::api::NodeFacts;
-use crate::node::facts::{BUILD, PeerReports};
+use crate::node::status::reports::PeerReports;
 use crate::transport::exchange::{Exchange, ReplicaFacts};
 
 /// Time in which every node has told all others how it is.
@@ -92,7 +92,7 @@ impl Host {
     async fn in_zones(&self, zones: &[&str]) {
         let known = timeout(PATIENCE, async {
             loop {
-                let table = self.node.inner.table();
+                let table = self.node.inner.ctx.table();
                 if table
                     .meta()
                     .nodes()
@@ -105,7 +105,7 @@ impl Host {
                 sleep(Duration::from_millis(50)).await;
             }
         });
-        let map = || self.node.inner.table();
+        let map = || self.node.inner.ctx.table();
         assert!(known.await.is_ok(), "not in {zones:?}: {:?}", map().meta().nodes());
     }
 }

@@ -77,7 +77,7 @@ fn stale_read_reflects_min_revision_or_is_refused() {
             panic!("no node may be asked instead")
         };
         let applied = Revision(wanted.0 - 1);
-        let (shard, node) = (SHARD, b.node().inner.me());
+        let (shard, node) = (SHARD, b.node().inner.ctx.me());
         assert_eq!(refusal, Refusal::Behind { shard, node, applied, wanted });
         let read = b.read(with(applied), PATIENCE).await.expect("it has applied so many");
         assert_eq!(read.0, "old");

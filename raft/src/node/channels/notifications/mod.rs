@@ -12,27 +12,24 @@
 //! 2. A node confirms the setting once its watches are open, so the next write is notified.
 //! 3. A shard without a leader delays only its own notifications.
 
-use std::sync::Arc;
+use std::fmt::{self, Write};
 
 use bytes::{Buf, Bytes};
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Interest;
+use super::{Channels, Interest};
 use crate::data::keyspace::event::{Event, KEYEVENT_PREFIX, KEYSPACE_PREFIX};
 use crate::limits;
+use crate::node::Node;
 use crate::node::feed::{Item, Watch};
-use crate::node::{Inner, Node};
 use crate::runtime::watch;
 use crate::transport::frame::{Kind, Refused};
 use crate::transport::peer::Peer;
 use crate::transport::wire::Malformed;
 use crate::types::{GroupId, ShardId};
 
-mod flags;
 mod names;
-
-pub use flags::{BadFlag, NotifyFlags};
 
 #[derive(Debug, Default)]
 pub(super) struct Notifications {
@@ -102,18 +99,18 @@ impl Node {
         let notifications = &self.inner.channels.notifications;
         let version = self.wall_ms().max(notifications.setting().version.saturating_add(1));
         let setting = Setting { version, flags };
-        join(notifications.adopt(setting), self.inner.send_setting(setting)).await;
+        join(notifications.adopt(setting), self.inner.channels.send_setting(setting)).await;
     }
 }
 
 /// Spreads the setting and publishes notifications, until the node stops.
-pub(super) async fn run(inner: &Arc<Inner>) {
-    let notifications = &inner.channels.notifications;
+pub(super) async fn run(channels: &Channels) {
+    let notifications = &channels.notifications;
     let spread = async {
         notifications.until(|setting| setting.version != 0).await;
         loop {
             sleep(limits::EXCHANGE_INTERVAL).await;
-            inner.send_setting(notifications.setting()).await;
+            channels.send_setting(notifications.setting()).await;
         }
     };
     let publish = async {
@@ -122,7 +119,7 @@ pub(super) async fn run(inner: &Arc<Inner>) {
             tokio::select! {
                 biased;
                 () = notifications.until_off() => {}
-                () = inner.notify_all_shards() => {}
+                () = channels.notify_all_shards() => {}
             }
             notifications.is_watching.send_replace(false);
         }
@@ -130,7 +127,7 @@ pub(super) async fn run(inner: &Arc<Inner>) {
     join(spread, publish).await;
 }
 
-impl Inner {
+impl Channels {
     async fn send_setting(&self, setting: Setting) {
         let send = |peer: Peer| async move {
             let sent = peer.request(Kind::NotifyFlags, GroupId::default(), setting.encode());
@@ -139,37 +136,34 @@ impl Inner {
                 tracing::debug!(node = %peer.node(), "notify-keyspace-events will be sent again");
             }
         };
-        join_all(self.transport().peers().into_iter().filter(super::knows_channels).map(send))
+        join_all(self.ctx.transport().peers().into_iter().filter(super::knows_channels).map(send))
             .await;
     }
 
     /// Takes the setting from another node.
-    pub(in crate::node) async fn notify_flags_from_peer(
-        &self,
-        body: Bytes,
-    ) -> Result<Bytes, Refused> {
-        self.channels.notifications.adopt(Setting::decode(body)?).await;
+    pub(in crate::node) async fn handle_notify_flags(&self, body: Bytes) -> Result<Bytes, Refused> {
+        self.notifications.adopt(Setting::decode(body)?).await;
         Ok(Bytes::new())
     }
 
     /// Returns only while the cluster's map is not known.
-    async fn notify_all_shards(self: &Arc<Self>) {
-        let Ok(shards) = self.data_shards() else {
+    async fn notify_all_shards(&self) {
+        let Ok(shards) = self.replicas.data_shards() else {
             return sleep(limits::WATCH_RETRY_INTERVAL).await;
         };
         let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard))).await;
-        self.channels.notifications.is_watching.send_replace(true);
+        self.notifications.is_watching.send_replace(true);
         let each = shards.into_iter().zip(watches);
         join_all(each.map(|(shard, watch)| self.notify_shard(shard, watch))).await;
     }
 
-    async fn watch_shard(self: &Arc<Self>, shard: ShardId) -> Option<Watch> {
+    async fn watch_shard(&self, shard: ShardId) -> Option<Watch> {
         let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-        let opened = Watch::open(self, &[shard], Bytes::new(), deadline).await;
+        let opened = Watch::open(&self.feed, &[shard], Bytes::new(), deadline).await;
         opened.inspect_err(|error| tracing::debug!(%error, "notifications cannot begin yet")).ok()
     }
 
-    async fn notify_shard(self: &Arc<Self>, shard: ShardId, mut watch: Option<Watch>) {
+    async fn notify_shard(&self, shard: ShardId, mut watch: Option<Watch>) {
         // Nobody else would learn of a gap: the protocol has no message for it.
         let mut warned: Option<Instant> = None;
         loop {
@@ -194,11 +188,11 @@ impl Inner {
     }
 
     fn notify(&self, event: &Event) {
-        let registry = &self.channels.registry;
+        let registry = &self.registry;
         if registry.len(Interest::Channel) + registry.len(Interest::Pattern) == 0 {
             return;
         }
-        let (flags, key) = (self.channels.notifications.setting().flags, event.key.as_bytes());
+        let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());
         for (_, name) in names::of(event).filter(|(class, _)| flags.has(*class)) {
             if flags.has(b'K') {
                 self.deliver(Interest::Channel, &[KEYSPACE_PREFIX, key].concat(), name.as_bytes());
@@ -207,6 +201,52 @@ impl Inner {
                 self.deliver(Interest::Channel, &[KEYEVENT_PREFIX, name.as_bytes()].concat(), key);
             }
         }
+    }
+}
+
+/// The letters by their bits, in the order in which Redis prints them.
+const LETTERS: &[u8] = b"g$lshzxetdnKE";
+/// The bits that `A` stands for: all classes but `n`.
+const ALL: u16 = (1 << 10) - 1;
+
+/// Which notifications are published. By default none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NotifyFlags(u16);
+
+/// A letter that is unknown, or `m`: reads are not in the feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the event class '{}' is not supported; use letters of 'Ag$lshzxetdnKE'", .0.escape_ascii())]
+pub struct BadFlag(u8);
+
+impl NotifyFlags {
+    /// Reads the letters.
+    pub fn parse(letters: &[u8]) -> Result<Self, BadFlag> {
+        let add =
+            |Self(flags), letter: &u8| Ok(Self(flags | bits(*letter).ok_or(BadFlag(*letter))?));
+        letters.iter().try_fold(Self::default(), add)
+    }
+
+    fn has(self, letter: u8) -> bool {
+        bits(letter).is_some_and(|bits| self.0 & bits == bits)
+    }
+
+    /// Whether anything is published: that takes a kind of channel and a class.
+    fn is_on(self) -> bool {
+        (self.has(b'K') || self.has(b'E')) && (self.0 & ALL != 0 || self.has(b'n'))
+    }
+}
+
+fn bits(letter: u8) -> Option<u16> {
+    match letter {
+        b'A' => Some(ALL),
+        _ => LETTERS.iter().position(|it| *it == letter).map(|at| 1 << at),
+    }
+}
+
+impl fmt::Display for NotifyFlags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let letters = if self.has(b'A') { b"AnKE" } else { LETTERS };
+        letters.iter().filter(|it| self.has(**it)).try_for_each(|it| f.write_char(char::from(*it)))
     }
 }
 

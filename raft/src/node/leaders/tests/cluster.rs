@@ -32,7 +32,7 @@ fn with_cluster<F: Future<Output = ()>>(test: impl FnOnce(Vec<Host>, Fabric) -> 
 
 /// Returns who leads, as a host knows it.
 fn leader(host: &Host) -> Option<u32> {
-    host.node.inner.shard(SHARD)?.leadership().leader.map(|leader| leader.node().0)
+    host.node.inner.replicas.get(SHARD)?.leadership().leader.map(|leader| leader.node().0)
 }
 
 /// Waits until a host knows that `node` leads. Returns how long that took.
@@ -63,10 +63,10 @@ fn any_node_takes_an_operators_wish_and_it_stands() {
         let elsewhere = (wish % 3) as usize;
         assert_eq!(transfer(&hosts[elsewhere], wish).await, Ok(()));
         assert_eq!(transfer(&hosts[elsewhere], wish).await, Ok(()), "it leads already");
-        let term = hosts[0].node.inner.shard(SHARD).expect("it is open").leadership().term;
+        let term = hosts[0].node.inner.replicas.get(SHARD).expect("it is open").leadership().term;
         sleep(4 * limits::LEADER_STABLE_MIN).await;
         assert_eq!(leader(&hosts[0]), Some(wish), "nobody undoes it");
-        let still = hosts[0].node.inner.shard(SHARD).expect("it is open").leadership().term;
+        let still = hosts[0].node.inner.replicas.get(SHARD).expect("it is open").leadership().term;
         assert_eq!(still, term);
     });
 }
@@ -75,7 +75,8 @@ fn any_node_takes_an_operators_wish_and_it_stands() {
 fn without_an_operators_wish_the_preference_counts() {
     with_cluster(|hosts, _fabric| async move {
         let preferred = leader(&hosts[0]).expect("somebody leads");
-        let shard = hosts[preferred as usize - 1].node.inner.shard(SHARD).expect("it is open");
+        let shard =
+            hosts[preferred as usize - 1].node.inner.replicas.get(SHARD).expect("it is open");
         let given = shard.hand_to(NodeId(preferred % 3 + 1), Instant::now() + PATIENCE).await;
         given.expect("it is up");
         let took = wait_for_leader(&hosts[0], |leader| leader == preferred).await;
@@ -122,7 +123,7 @@ fn a_killed_leader_is_replaced_once_its_lease_is_over() {
         let killed = leader(&hosts[0]).expect("somebody leads");
         let index = killed as usize - 1;
         let goes = &hosts[index].node;
-        let settings = goes.inner.config.settings.clone();
+        let settings = goes.inner.ctx.config.settings.clone();
         goes.halt().await;
         let took = wait_for_leader(&hosts[(index + 1) % 3], |leader| leader != killed).await;
         assert!(settings.election_max - 2 * settings.heartbeat <= took, "{took:?}: a lease counts");
@@ -134,7 +135,7 @@ fn a_killed_leader_is_replaced_once_its_lease_is_over() {
 fn a_broken_connection_moves_no_term() {
     with_cluster(|hosts, fabric| async move {
         let led = leader(&hosts[0]).expect("somebody leads");
-        let shard = hosts[0].node.inner.shard(SHARD).expect("it is open");
+        let shard = hosts[0].node.inner.replicas.get(SHARD).expect("it is open");
         let term = shard.leadership().term;
         for _ in 0..20 {
             for other in (1..=3).filter(|other| *other != led) {
@@ -149,7 +150,7 @@ fn a_broken_connection_moves_no_term() {
 #[test]
 fn a_transfer_that_comes_late_is_void() {
     with_cluster(|hosts, _fabric| async move {
-        let shard = hosts[0].node.inner.shard(SHARD).expect("it is open");
+        let shard = hosts[0].node.inner.replicas.get(SHARD).expect("it is open");
         let (before, last) = (shard.leadership(), shard.log().state().last);
         let old = before.leader.expect("somebody leads").node().0;
         let (now, target) = (old % 3 + 1, (old + 1) % 3 + 1);
@@ -159,7 +160,7 @@ fn a_transfer_that_comes_late_is_void() {
         let to = ReplicaId::new(NodeId(target), 1);
         let vote = raft_vote(Vote { term: before.term, committed: true });
         let late = TransferLeaderRequest::new(vote, to.0, last.map(log_id));
-        let peer = hosts[old as usize - 1].node.inner.transport().peer(NodeId(target));
+        let peer = hosts[old as usize - 1].node.inner.ctx.transport().peer(NodeId(target));
         let body = messages::encode_request(to, &late);
         let sent = peer.expect("it is a peer").request(Kind::TransferLeader, shard.group(), body);
         drop(sent.expect("it is connected").await);
@@ -171,7 +172,7 @@ fn a_transfer_that_comes_late_is_void() {
 
 /// Returns a key of the shard.
 fn key_of_shard(host: &Host) -> String {
-    let table = host.node.inner.table();
+    let table = host.node.inner.ctx.table();
     let is_of_shard = |name: &String| {
         let key = Key::try_from(Bytes::from(name.clone())).expect("the key is short");
         table.shard_of(Slot::of(&key)) == Some(SHARD)

@@ -1,10 +1,4 @@
-//! The policy case by case and through random faults, what is remembered, and the bytes.
-//!
-//! One look at a cluster of three: when a shard moves, and when it stays.
-//!
-//! What is remembered of transfers, and for how long.
-//!
-//! The bytes of an operator's wish.
+//! The policy case by case and under random faults, the memory of transfers, and the wire format.
 
 use bytes::Bytes;
 

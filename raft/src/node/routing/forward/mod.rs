@@ -37,10 +37,6 @@ use self::answers::{
     get_doubt, get_refusal, get_result, get_scan, get_stretch, put_doubt, put_refusal, put_result,
     put_scan, put_stretch,
 };
-use super::api::{
-    Answer, Consistency, Facts, Found, Guarantee, Held, Kind, Operation, OutputsAnswer, Query,
-    ReadAnswer, RequestError, Scanned, WriteAnswer,
-};
 use super::serve_local::{get_consistency, get_guarantee, put_consistency, put_guarantee};
 use crate::command::Command;
 use crate::command::call::{Call, Output, get_calls, get_outputs, put_calls, put_outputs};
@@ -48,6 +44,10 @@ use crate::command::codec::fields::{
     get_bool, get_key, get_option, get_value, get_version, put_key, put_option, put_value,
 };
 use crate::command::codec::{DecodeError, command_bytes, get_command, put_command};
+use crate::node::api::{
+    Answer, Consistency, Facts, Found, Guarantee, Held, Kind, Operation, OutputsAnswer, Query,
+    ReadAnswer, RequestError, Scanned, WriteAnswer,
+};
 use crate::types::{Epoch, LogTime, NodeId, ReplicaId, Revision, ShardId, Term, TtlMs};
 
 mod answers;
@@ -98,7 +98,7 @@ pub(super) enum Verdict {
 }
 
 /// Returns the bytes of a request.
-pub(super) fn encode_request(operation: &Operation, left: Duration) -> Bytes {
+pub(crate) fn encode_request(operation: &Operation, left: Duration) -> Bytes {
     let mut out = BytesMut::with_capacity(SMALL_BYTES + operation_bytes(operation));
     out.put_u8(VERSION);
     out.put_u8(HOP);
@@ -382,13 +382,12 @@ fn get_found(input: &mut Bytes) -> Result<Option<Found>, DecodeError> {
 mod tests {
     //! Every request and answer survives the wire, whole or not at all.
 
-    use super::super::api::{Consistency, Guarantee, WriteResult};
     use super::*;
     use crate::command::increment::Uncounted;
     use crate::command::transaction::{Aborted, Obstacle, StepResult, Transacted};
     use crate::data::collection::Content;
     use crate::data::zset::SortedSet;
-    use crate::node::api::{Bound, Refusal, UnknownOutcome};
+    use crate::node::api::{Bound, Consistency, Guarantee, Refusal, UnknownOutcome, WriteResult};
     use crate::shard::scan::{Listed, Scan, Stretch};
 
     fn facts() -> Facts {

@@ -46,8 +46,8 @@ fn replica_reads_are_linearizable_and_name_node_and_leader() {
                 let read = node.get(key(), asked, Instant::now() + PATIENCE).await;
                 let read = read.expect("the leader is in touch");
                 assert_eq!(text(&read), number.to_string(), "a write that was acknowledged");
-                assert_eq!(read.facts.node, at.node().inner.me());
-                assert_eq!(read.facts.leader, Some(a.node().inner.me()));
+                assert_eq!(read.facts.node, at.node().inner.ctx.me());
+                assert_eq!(read.facts.leader, Some(a.node().inner.ctx.me()));
                 let leased = asked == Consistency::Lease && at.shard().leads();
                 let promised = if leased { Guarantee::Lease } else { Guarantee::Linearizable };
                 assert_eq!(read.guarantee, promised, "a lease is the leader's alone");
@@ -145,7 +145,7 @@ fn replica_read_asks_the_next_leader_or_is_refused() {
         };
         let (read, ()) = tokio::join!(read, meanwhile);
         let read = read.expect("another leads, and is asked");
-        assert_ne!(read.facts.leader, Some(old.node().inner.me()));
+        assert_ne!(read.facts.leader, Some(old.node().inner.ctx.me()));
         let last = asked.read_here(PATIENCE).await.expect("another leads");
         assert_eq!(text(&last), "newer");
     });
@@ -157,7 +157,7 @@ fn lagging_replica_waits_and_reports_if_it_stays_behind() {
         b.hold_apply(Duration::from_secs(2)).await;
         let wanted = a.put("new", PATIENCE).await.expect("two of three apply it").facts.applied;
         let refused = b.read_here(Duration::from_secs(1)).await.expect_err("it lags");
-        let (shard, node, applied) = (SHARD, b.node().inner.me(), Revision(wanted.0 - 1));
+        let (shard, node, applied) = (SHARD, b.node().inner.ctx.me(), Revision(wanted.0 - 1));
         let behind = Refusal::Behind { shard, node, applied, wanted };
         assert_eq!(refused, RequestError::NotApplied(behind));
         assert_eq!(text(&b.read_here(PATIENCE).await.expect("it catches up")), "new");
@@ -209,7 +209,7 @@ fn a_replica_that_restarts_shows_nothing_older_than_before() {
             assert_eq!(text(&b.read_here(PATIENCE).await.expect("in touch")), number.to_string());
             b.restart().await;
             let deadline = Instant::now() + PATIENCE;
-            while b.node().inner.shard(SHARD).is_none() {
+            while b.node().inner.replicas.get(SHARD).is_none() {
                 assert!(Instant::now() < deadline, "it opens its replicas");
                 sleep(Duration::from_millis(1)).await;
             }

@@ -5,6 +5,7 @@ use super::stale::stale;
 use super::*;
 use crate::node::api::{Consistency, Found, Guarantee};
 use crate::runtime::Threads;
+use crate::shard::Shard;
 use crate::shard::campaign::knob::set_guards;
 
 mod at_replicas;
@@ -65,7 +66,7 @@ impl Machine {
     }
 
     pub(super) fn shard(&self) -> Shard {
-        self.node().inner.shard(SHARD).expect("it has a replica")
+        self.node().inner.replicas.get(SHARD).expect("it has a replica")
     }
 
     /// Dies and comes back, as far as it ever told anyone and wrote down.
@@ -325,7 +326,7 @@ fn founding_waits_for_no_guard() {
         }
         b.restart().await;
         // The map says that it has this replica, and is known once it is applied again.
-        while b.node().inner.shard(SHARD).is_none() {
+        while b.node().inner.replicas.get(SHARD).is_none() {
             sleep(Duration::from_millis(1)).await;
         }
         b.shard().check_guard().expect_err("it may have promised");
@@ -450,7 +451,7 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
         let too_long = draw(limits::LOOKS_MAX + 1).await;
         assert!(matches!(too_long, Ok(Output::Failed(why)) if why.contains("too many items")));
 
-        let turns = &a.node().inner.long_reads;
+        let turns = a.node().inner.replicas.queues().1;
         let _all: Vec<_> = std::iter::from_fn(|| turns.try_acquire().ok()).collect();
         assert_eq!(draw(short).await, drawn(short));
         let overloaded = RequestError::NotApplied(Refusal::Overloaded { bound: Bound::Reads });

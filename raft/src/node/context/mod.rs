@@ -1,0 +1,115 @@
+//! What all parts of a node share: configuration, I/O, the data directory, the transport, the
+//! routing table and the background tasks. Every part holds a [`Context`]; it knows none of them.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use self::tasks::Tasks;
+use super::directory::Directory;
+use super::{NodeConfig, Seams};
+use crate::command::meta::Addresses;
+use crate::limits;
+use crate::net::Address;
+use crate::runtime::watch;
+use crate::transport::bootstrap::Verdict;
+use crate::transport::frame::Kind;
+use crate::transport::{AskError, Transport};
+use crate::types::{GroupId, NodeId, ReplicaId};
+
+mod table;
+mod tasks;
+
+pub(super) use table::RoutingTable;
+
+/// What every part of a node needs.
+pub(super) struct Context {
+    pub(super) config: NodeConfig,
+    pub(super) seams: Seams,
+    pub(super) directory: Arc<Directory>,
+    pub(super) tasks: Tasks,
+    /// Set after the parts exist, because its callbacks lead to them.
+    transport: OnceLock<Transport>,
+    /// Empty until the map is known.
+    table: watch::Sender<Arc<RoutingTable>>,
+}
+
+impl Context {
+    pub(super) fn new(config: NodeConfig, seams: Seams, directory: Directory) -> Self {
+        let (tasks, transport, table) = Default::default();
+        Self { config, seams, directory: Arc::new(directory), tasks, transport, table }
+    }
+
+    /// Returns this node's id, or 0 while it belongs to no cluster. Takes no lock.
+    pub(super) fn me(&self) -> NodeId {
+        self.directory.node()
+    }
+
+    pub(super) fn set_transport(&self, transport: Transport) {
+        assert!(self.transport.set(transport).is_ok(), "a node has one transport");
+    }
+
+    pub(super) fn transport(&self) -> &Transport {
+        self.transport.get().expect("the transport starts with the node")
+    }
+
+    pub(super) fn table(&self) -> Arc<RoutingTable> {
+        Arc::clone(&self.table.borrow())
+    }
+
+    pub(super) fn watch_table(&self) -> watch::Receiver<Arc<RoutingTable>> {
+        self.table.subscribe()
+    }
+
+    pub(super) fn set_table(&self, table: RoutingTable) {
+        self.table.send_replace(Arc::new(table));
+    }
+
+    /// Waits until the map has no such replica.
+    pub(super) async fn until_unlisted(&self, group: GroupId, replica: ReplicaId) {
+        let mut tables = self.watch_table();
+        let unlisted = tables.wait_for(|table| !table.lists(group, replica)).await;
+        unlisted.expect("the node keeps the sending end");
+    }
+
+    pub(super) fn own_addresses(&self) -> Addresses {
+        Addresses {
+            peer: self.config.peer_advertise.0.clone(),
+            http: self.config.http_advertise.clone(),
+        }
+    }
+
+    /// Returns the nodes of a group's other replicas, in order of preference.
+    pub(super) fn other_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
+        let me = self.me();
+        replicas.iter().map(|replica| replica.node()).filter(|node| *node != me).collect()
+    }
+
+    pub(super) async fn ask(
+        &self,
+        address: &Address,
+        kind: Kind,
+        body: Bytes,
+    ) -> Result<Verdict, String> {
+        let asked = self.transport().ask(address, kind, body);
+        let answer = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, asked)
+            .await
+            .map_err(|_elapsed| format!("{address} did not answer in time"))?
+            .map_err(|error: AskError| error.to_string())?;
+        Verdict::decode(answer).map_err(|error| format!("{address} answered nonsense: {error}"))
+    }
+
+    /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: stopping.
+    pub(super) async fn run_to_completion<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (sender, done) = oneshot::channel();
+        // On the main thread, because `work` may spawn node-wide tasks.
+        self.tasks.add(self.seams.threads.spawn_on(0, async move {
+            drop(sender.send(work.await));
+        }));
+        done.await.ok()
+    }
+}

@@ -1,0 +1,60 @@
+//! Background tasks and fatal errors.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::runtime::{self, Task, watch};
+
+/// The background tasks of a node, and whether it is stopping or has failed.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    running: Mutex<Vec<Task<()>>>,
+    stopping: AtomicBool,
+    failure: watch::Sender<Option<String>>,
+}
+
+impl Tasks {
+    /// Keeps `task` until the node stops.
+    pub(crate) fn add(&self, task: Task<()>) {
+        self.reap();
+        self.running().push(task);
+    }
+
+    /// Drops finished tasks, and fails the node if one has panicked.
+    pub(crate) fn reap(&self) {
+        let mut running = self.running();
+        if let Some(why) = runtime::reap(&mut running) {
+            self.fail(format!("a task of this node has ended: {why}"));
+        }
+    }
+
+    pub(crate) fn abort_all(&self) {
+        self.running().drain(..).for_each(|task| task.abort());
+    }
+
+    pub(crate) fn set_stopping(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Relaxed)
+    }
+
+    /// Records a fatal error. The first one is kept.
+    pub(crate) fn fail(&self, why: String) {
+        tracing::error!(why, "this node must stop");
+        self.failure.send_if_modified(|failure| {
+            let first = failure.is_none();
+            failure.get_or_insert(why);
+            first
+        });
+    }
+
+    pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
+        self.failure.subscribe()
+    }
+
+    fn running(&self) -> MutexGuard<'_, Vec<Task<()>>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
