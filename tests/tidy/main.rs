@@ -1,7 +1,7 @@
 //! The rules of the house that neither the compiler nor clippy can hold.
 //!
-//! - *Layers*: which module of `raft/` may use which, who may name openraft, sled and axum, and
-//!   what the state machine must not know of.
+//! - *Layers*: which module of `raft/` and which part of the node may use which, who may name
+//!   openraft, sled and axum, and what the state machine must not know of.
 //! - *Chance*: simulations repeat, for nothing in `raft/` draws from a generator without a seed.
 //! - *Crates*: who depends on whom.
 //! - *Sizes*: lines of a file and of a function.
@@ -44,6 +44,26 @@ const LAYERS: &[(&str, &str)] = &[
         "node",
         "clock command data disk limits mutant net runtime script shard snapshot state transport types wal",
     ),
+];
+
+/// The parts of `raft/src/node` from the bottom up, each with the name of the field that holds it.
+const NODE_PARTS: &[(&str, &str)] = &[
+    ("api", ""),
+    ("placement", ""),
+    ("directory", "directory"),
+    ("context", "ctx"),
+    ("access", ""),
+    ("replicas", "replicas"),
+    ("leaders", "leaders"),
+    ("routing", "router"),
+    ("status", "monitor"),
+    ("membership", "membership"),
+    ("bootstrap", "bootstrap"),
+    ("feed", "feed"),
+    ("channels", "channels"),
+    ("commands", "scripts"),
+    ("dispatch", ""),
+    ("lifecycle", "writer"),
 ];
 
 /// Crates that only some of our code may name: the crate, and where.
@@ -143,6 +163,32 @@ fn layers(source: &Source) -> Vec<String> {
     complaints
 }
 
+/// A part of the node uses only those before it in [`NODE_PARTS`], by path or through `Inner`. Only
+/// the topmost two add methods to `Inner`, which every part could call.
+fn node_parts(source: &Source) -> Vec<String> {
+    let Some(path) = source.path.strip_prefix("raft/src/node/") else { return Vec::new() };
+    let part = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
+    if part == "mod" || source.is_test() {
+        return Vec::new();
+    }
+    let Some(at) = NODE_PARTS.iter().position(|(name, _)| *name == part) else {
+        return vec![format!("{}: `{part}` has no place in NODE_PARTS", source.path)];
+    };
+    let up = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
+    let paths = [&up, "crate::node::"].map(|way| named_behind(source.product(), way)).concat();
+    // Without line breaks, for rustfmt splits chains of fields.
+    let code: String = source.code().map(|(_, line)| line.trim()).collect();
+    let fields = named_behind(&code, "inner.");
+    let above = NODE_PARTS[at + 1..].iter();
+    let used = above.filter(|(name, field)| paths.contains(name) || fields.contains(field));
+    let mut complaints: Vec<_> =
+        used.map(|(name, _)| format!("{}: `{part}` must not use `{name}`", source.path)).collect();
+    if at + 2 < NODE_PARTS.len() && code.contains("impl Inner") {
+        complaints.push(format!("{}: methods belong to the part, not to `Inner`", source.path));
+    }
+    complaints
+}
+
 /// Modules beside each other do not need each other: who reads one can leave out those above it.
 fn siblings(folder: &str, sources: &[Source]) -> Vec<String> {
     let mut uses: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -153,8 +199,8 @@ fn siblings(folder: &str, sources: &[Source]) -> Vec<String> {
             continue;
         }
         let depth = path.trim_end_matches("/mod.rs").split('/').count();
-        let parent = folder.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-        let ways = ["super::".repeat(depth), format!("crate::{parent}::")];
+        let parent = folder.trim_start_matches("raft/src/").replace('/', "::");
+        let ways = ["super::".repeat(depth), format!("crate::{parent}")];
         let used = ways.iter().flat_map(|way| named_behind(source.product(), way));
         uses.entry(module).or_default().extend(used.filter(|used| *used != module));
     }
@@ -422,7 +468,14 @@ fn modules_use_only_what_lies_below_them() {
 #[test]
 fn modules_of_node_and_shard_do_not_need_each_other() {
     let sources = sources(".rs");
-    check(["raft/src/node/", "raft/src/shard/"].iter().flat_map(|it| siblings(it, &sources)));
+    let parts = NODE_PARTS.iter().map(|(part, _)| format!("raft/src/node/{part}/"));
+    let folders = parts.chain(["raft/src/node/", "raft/src/shard/"].map(String::from));
+    check(folders.flat_map(|folder| siblings(&folder, &sources)));
+}
+
+#[test]
+fn parts_of_the_node_use_only_those_below_them() {
+    check(sources(".rs").iter().flat_map(node_parts));
 }
 
 #[test]
@@ -490,6 +543,16 @@ mod bite {
         bites(layers, wal, "use crate::{disk, shard};", "use crate::wal::Log; // crate::shard");
         assert_eq!(layers(&Source::new("raft/src/manager.rs", "")).len(), 1);
         assert_eq!(layers(&Source::new("raft/src/wal/tests.rs", "use crate::node;")), [""; 0]);
+    }
+
+    #[test]
+    fn node_parts_bite() {
+        let (top, file) = ("raft/src/node/routing/mod.rs", "raft/src/node/routing/router.rs");
+        bites(node_parts, top, "use super::status::Monitor;", "use super::leaders::Leaders;");
+        bites(node_parts, file, "use crate::node::{Node, feed};", "use super::status;");
+        bites(node_parts, file, "self.inner\n    .monitor.x()", "self.inner.replicas.all()");
+        bites(node_parts, file, "impl Inner {}", "impl Router {}");
+        assert_eq!(node_parts(&Source::new("raft/src/node/manager.rs", "")).len(), 1);
     }
 
     #[test]
