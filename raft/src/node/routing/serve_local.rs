@@ -1,0 +1,394 @@
+//! Serves a request with the local replica. A read never guarantees less than was asked for (D6).
+
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::time::Instant;
+
+use super::Router;
+use crate::command::codec::fields::{get_option, put_option};
+use crate::command::codec::{self, DecodeError};
+use crate::command::increment::Counted;
+use crate::command::{Command, CommandResult};
+use crate::mutant::Mutant;
+use crate::node::api::{
+    Answer, Bound, Consistency, Facts, Found, Guarantee, Operation, OutputsAnswer, Query,
+    ReadAnswer, Refusal, RequestError, Scanned, Stages, UnknownOutcome, WriteAnswer, WriteResult,
+};
+use crate::node::elapsed_ms;
+use crate::shard::Shard;
+use crate::shard::lookup::{self, Lookup, ReadFailure, WriteFailure};
+use crate::shard::propose::{Done, Overload};
+use crate::shard::scan::{Scan, Stretch};
+use crate::types::{LogTime, NodeId, ReplicaId, Revision, TtlMs};
+use crate::wal::Full;
+
+/// Why an attempt gave no answer.
+#[derive(Debug)]
+pub(super) enum AttemptError {
+    /// Not applied, and worth retrying: at this leader, if one was named.
+    Retry(Option<NodeId>),
+    /// It ends here.
+    Failed(RequestError),
+}
+
+impl From<Refusal> for AttemptError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Failed(RequestError::NotApplied(refusal))
+    }
+}
+
+impl From<UnknownOutcome> for AttemptError {
+    fn from(unknown: UnknownOutcome) -> Self {
+        Self::Failed(RequestError::Unknown(unknown))
+    }
+}
+
+impl Router {
+    pub(super) async fn here(
+        &self,
+        shard: &Shard,
+        operation: &Operation,
+        deadline: Instant,
+    ) -> Result<Answer, AttemptError> {
+        match operation {
+            Operation::Read { query, consistency } => {
+                let read = look_up(shard, query, *consistency, deadline).await;
+                self.looked_up(shard, query, read)
+            }
+            Operation::Write(command) | Operation::Change { command, .. } => {
+                self.write(shard, command.clone(), deadline).await
+            }
+            Operation::Scan { scan, consistency, .. } => {
+                let scanned = Box::pin(scan_shard(shard, scan, *consistency, deadline)).await;
+                let (stretch, guarantee) =
+                    scanned.map_err(|failure| self.unread(shard, failure))?;
+                let facts = Facts {
+                    applied: stretch.applied,
+                    log_time: stretch.log_time,
+                    map_epoch: stretch.epoch,
+                    ..self.facts(shard)
+                };
+                Ok(Answer::Scanned(Box::new(Scanned { facts, guarantee, stretch })))
+            }
+            Operation::MapVersion => {
+                shard.confirm(deadline).await.map_err(|failure| self.unread(shard, failure))?;
+                let version = shard.content().state.meta().version();
+                Ok(Answer::Map { version, changed: false })
+            }
+        }
+    }
+
+    /// Reads at a replica that does not lead.
+    pub(super) async fn read_by_index(
+        &self,
+        shard: &Shard,
+        query: &Query,
+        deadline: Instant,
+    ) -> Result<Answer, AttemptError> {
+        let read = shard.read_by_index(query, deadline).await;
+        self.looked_up(shard, query, read.map(|lookup| (lookup, Guarantee::Linearizable)))
+    }
+
+    fn looked_up(
+        &self,
+        shard: &Shard,
+        query: &Query,
+        read: Result<(Lookup, Guarantee), ReadFailure>,
+    ) -> Result<Answer, AttemptError> {
+        let (lookup, guarantee) = read.map_err(|failure| self.unread(shard, failure))?;
+        shard.count_found(&lookup);
+        shard.count_by_namespace(query, &lookup);
+        let facts = Facts {
+            applied: lookup.applied,
+            log_time: lookup.log_time,
+            map_epoch: lookup.epoch,
+            ..self.facts(shard)
+        };
+        Ok(match lookup.found {
+            lookup::Found::Value(found) => {
+                let found =
+                    found.map(|(held, revision, expires_in)| Found { held, revision, expires_in });
+                Answer::Read(ReadAnswer { facts, guarantee, found })
+            }
+            lookup::Found::Outputs(outputs) => {
+                Answer::Outputs(OutputsAnswer { facts, guarantee, outputs: Some(outputs) })
+            }
+        })
+    }
+
+    fn unread(&self, shard: &Shard, failure: ReadFailure) -> AttemptError {
+        match failure {
+            ReadFailure::NotLeader | ReadFailure::Deadline | ReadFailure::NotOwner(_) => {
+                AttemptError::Retry(None)
+            }
+            ReadFailure::Overloaded => overloaded(Bound::Reads),
+            ReadFailure::TooStale(staleness) => self.too_stale(shard, staleness).into(),
+            ReadFailure::Behind { applied, wanted } => {
+                let (shard, node) = (shard.group().shard, self.ctx.me());
+                Refusal::Behind { shard, node, applied, wanted }.into()
+            }
+            // One that went elsewhere has not halted: another will do.
+            ReadFailure::Halted if !self.ctx.table().lists(shard.group(), shard.me()) => {
+                AttemptError::Retry(None)
+            }
+            ReadFailure::Halted => self.halted(shard).into(),
+        }
+    }
+
+    async fn write(
+        &self,
+        shard: &Shard,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Answer, AttemptError> {
+        let started = Instant::now();
+        let id = shard.group().shard;
+        let room = self.admit(shard, &command)?;
+        let done = shard.write(command, room, deadline).await.map_err(|failure| match failure {
+            // A majority is there: what held it up were the writes before it.
+            WriteFailure::Withdrawn if self.replicas.is_confirmed(shard) => {
+                overloaded(Bound::Proposals)
+            }
+            WriteFailure::NotLeader | WriteFailure::Withdrawn => AttemptError::Retry(None),
+            WriteFailure::Overloaded(Overload::Count) => overloaded(Bound::Proposals),
+            WriteFailure::Overloaded(Overload::Bytes) => overloaded(Bound::ProposalBytes),
+            WriteFailure::Unconfirmed if Mutant::TimeoutAsFailure.is_on() => {
+                overloaded(Bound::Proposals)
+            }
+            WriteFailure::Unconfirmed => {
+                UnknownOutcome::Deadline { shard: id, waited_ms: elapsed_ms(started) }.into()
+            }
+            WriteFailure::LeaderChanged => UnknownOutcome::LeaderChanged { shard: id }.into(),
+            WriteFailure::Halted => {
+                let why = shard.halted().unwrap_or_else(|| "it was stopped".into());
+                UnknownOutcome::Halted { shard: id, why }.into()
+            }
+        })?;
+        self.written(shard, done, started)
+    }
+
+    /// Turns the state's reply into an answer. A command for a foreign slot was not applied.
+    fn written(&self, shard: &Shard, done: Done, started: Instant) -> Result<Answer, AttemptError> {
+        let Done { reply, term, proposed } = done;
+        let expires_in =
+            |deadline: LogTime| TtlMs(deadline.0.saturating_sub(reply.log_time.0).max(1));
+        let result = match reply.result {
+            CommandResult::Stored { created, deadline } => WriteResult::Stored {
+                created,
+                revision: reply.applied,
+                expires_in: deadline.map(expires_in),
+            },
+            CommandResult::Deleted { existed } => {
+                WriteResult::Deleted { existed, revision: reply.applied }
+            }
+            CommandResult::ConditionFailed { current } => WriteResult::ConditionFailed { current },
+            CommandResult::Counted(Counted { value, created, deadline }) => WriteResult::Counted {
+                value,
+                created,
+                revision: reply.applied,
+                expires_in: deadline.map(expires_in),
+            },
+            CommandResult::Uncounted(uncounted) => WriteResult::Uncounted(uncounted),
+            CommandResult::Transacted(transacted) => WriteResult::Transacted(transacted),
+            CommandResult::Aborted(aborted) => WriteResult::Aborted(aborted),
+            CommandResult::Outputs(outputs) => WriteResult::Outputs(outputs),
+            CommandResult::Owned { epoch } => return Ok(Answer::Owned { epoch }),
+            CommandResult::Meta { version, changed } => {
+                return Ok(Answer::Map { version, changed });
+            }
+            CommandResult::WrongShard { .. } => return Err(AttemptError::Retry(None)),
+            CommandResult::OverLimit(violation) => return Err(Refusal::OverLimit(violation).into()),
+        };
+        let map_epoch = shard.content().state.epoch();
+        let facts = Facts {
+            term,
+            leader: Some(self.ctx.me()),
+            applied: reply.applied,
+            log_time: reply.log_time,
+            map_epoch,
+            ..self.facts(shard)
+        };
+        let stages = Some(Stages { queue: proposed - started, commit: proposed.elapsed() });
+        Ok(Answer::Write(WriteAnswer { facts, result, stages }))
+    }
+
+    /// Decides whether a command may be proposed at all.
+    fn admit(&self, shard: &Shard, command: &Command) -> Result<crate::wal::Room, Refusal> {
+        let node = self.ctx.me();
+        self.replicas.admit_growth(shard, command)?;
+        let bytes = codec::command_bytes(command) as u64;
+        self.ctx.directory.wal().admit(bytes).map_err(|full| match full {
+            Full::Log => Refusal::LogFull { node },
+            Full::Disk => {
+                self.leaders.notify_disk_full();
+                Refusal::DiskFull { node }
+            }
+        })
+    }
+
+    fn facts(&self, shard: &Shard) -> Facts {
+        let leadership = shard.leadership();
+        let content = shard.content();
+        Facts {
+            shard: shard.group().shard,
+            node: self.ctx.me(),
+            leader: leadership.leader.map(ReplicaId::node),
+            term: leadership.term,
+            applied: content.state.applied(),
+            log_time: content.state.now(),
+            map_epoch: content.state.epoch(),
+        }
+    }
+
+    pub(super) fn halted(&self, shard: &Shard) -> Refusal {
+        let why = shard.halted().unwrap_or_else(|| "it was stopped".into());
+        Refusal::Halted { shard: shard.group().shard, node: self.ctx.me(), why }
+    }
+
+    fn too_stale(&self, shard: &Shard, staleness: Option<Duration>) -> Refusal {
+        Refusal::TooStale {
+            shard: shard.group().shard,
+            node: self.ctx.me(),
+            staleness_ms: staleness.map(millis),
+        }
+    }
+}
+
+fn overloaded(bound: Bound) -> AttemptError {
+    Refusal::Overloaded { bound }.into()
+}
+
+const LINEARIZABLE: u8 = 0;
+const LEASE: u8 = 1;
+const STALE: u8 = 2;
+
+/// Whether any replica may carry it out, not the leader's alone.
+pub(super) fn takes_any_replica(operation: &Operation) -> bool {
+    match operation {
+        Operation::Read { consistency: Consistency::Stale { .. }, .. }
+        | Operation::Scan { consistency: Consistency::Stale { .. }, .. } => true,
+        Operation::Read { .. } => Mutant::FollowerRead.is_on(),
+        Operation::Write(_)
+        | Operation::Change { .. }
+        | Operation::MapVersion
+        | Operation::Scan { .. } => false,
+    }
+}
+
+/// Looks a key up and says what the answer promises.
+pub(super) async fn look_up(
+    shard: &Shard,
+    query: &Query,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<(Lookup, Guarantee), ReadFailure> {
+    match consistency {
+        Consistency::Linearizable => {}
+        Consistency::Lease => {
+            if let Some(lookup) = shard.read_by_lease(query, deadline).await? {
+                return Ok((lookup, Guarantee::Lease));
+            }
+        }
+        Consistency::Stale { max_staleness, min_applied } => {
+            if let Some(wanted) = min_applied {
+                shard.applied_at_least(wanted, deadline).await?;
+            }
+            let (lookup, staleness) = shard.read_stale(query, max_staleness, deadline).await?;
+            return Ok((lookup, Guarantee::Stale { staleness }));
+        }
+    }
+    Ok((shard.read(query, deadline).await?, Guarantee::Linearizable))
+}
+
+/// Lists keys and says what the list promises.
+pub(super) async fn scan_shard(
+    shard: &Shard,
+    scan: &Scan,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<(Stretch, Guarantee), ReadFailure> {
+    let Consistency::Stale { max_staleness, min_applied } = consistency else {
+        return Ok((shard.scan(scan, deadline).await?, Guarantee::Linearizable));
+    };
+    if let Some(wanted) = min_applied {
+        shard.applied_at_least(wanted, deadline).await?;
+    }
+    let (stretch, staleness) = shard.scan_stale(scan, max_staleness, deadline).await?;
+    Ok((stretch, Guarantee::Stale { staleness }))
+}
+
+/// Adds the time in transit to a remote answer's staleness, and refuses it if that is too much.
+pub(super) fn arrived(
+    mut answer: Answer,
+    operation: &Operation,
+    since_asked: Duration,
+) -> Result<Answer, AttemptError> {
+    let told = match &mut answer {
+        Answer::Read(read) => Some((&read.facts, &mut read.guarantee)),
+        Answer::Outputs(answer) => Some((&answer.facts, &mut answer.guarantee)),
+        Answer::Scanned(scanned) => Some((&scanned.facts, &mut scanned.guarantee)),
+        Answer::Write(_) | Answer::Owned { .. } | Answer::Map { .. } => None,
+    };
+    if let Some((facts, Guarantee::Stale { staleness })) = told {
+        *staleness += Duration::from_millis(millis(since_asked) + 1);
+        if let Operation::Read { consistency, .. } | Operation::Scan { consistency, .. } = operation
+            && let Consistency::Stale { max_staleness: Some(max), .. } = consistency
+            && *max < *staleness
+        {
+            let staleness_ms = Some(millis(*staleness));
+            let (shard, node) = (facts.shard, facts.node);
+            return Err(Refusal::TooStale { shard, node, staleness_ms }.into());
+        }
+    }
+    Ok(answer)
+}
+
+pub(super) fn put_consistency(out: &mut BytesMut, consistency: Consistency) {
+    match consistency {
+        Consistency::Linearizable => out.put_u8(LINEARIZABLE),
+        Consistency::Lease => out.put_u8(LEASE),
+        Consistency::Stale { max_staleness, min_applied } => {
+            out.put_u8(STALE);
+            put_option(out, max_staleness.map(millis));
+            put_option(out, min_applied.map(|applied| applied.0));
+        }
+    }
+}
+
+pub(super) fn get_consistency(input: &mut Bytes) -> Result<Consistency, DecodeError> {
+    match input.try_get_u8()? {
+        LINEARIZABLE => Ok(Consistency::Linearizable),
+        LEASE => Ok(Consistency::Lease),
+        STALE => {
+            let max_staleness = get_option(input)?.map(Duration::from_millis);
+            let min_applied = get_option(input)?.map(Revision);
+            Ok(Consistency::Stale { max_staleness, min_applied })
+        }
+        tag => Err(DecodeError::UnknownTag { what: "consistency", tag }),
+    }
+}
+
+pub(super) fn put_guarantee(out: &mut BytesMut, guarantee: Guarantee) {
+    match guarantee {
+        Guarantee::Linearizable => out.put_u8(LINEARIZABLE),
+        Guarantee::Lease => out.put_u8(LEASE),
+        Guarantee::Stale { staleness } => {
+            out.put_u8(STALE);
+            out.put_u64(millis(staleness));
+        }
+    }
+}
+
+pub(super) fn get_guarantee(input: &mut Bytes) -> Result<Guarantee, DecodeError> {
+    match input.try_get_u8()? {
+        LINEARIZABLE => Ok(Guarantee::Linearizable),
+        LEASE => Ok(Guarantee::Lease),
+        STALE => Ok(Guarantee::Stale { staleness: Duration::from_millis(input.try_get_u64()?) }),
+        tag => Err(DecodeError::UnknownTag { what: "guarantee", tag }),
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
