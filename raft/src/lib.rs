@@ -10,6 +10,7 @@
 //!   state      apply(entry) -> replies, changed keys        (pure)
 //!   data       what can be done to keys and values          (pure)
 //!   command    what entries say, and their bytes
+//!   codec      the encoding of log, wire and snapshots
 //!   clock disk net                                          (seams)
 //!   types limits                                            (ids, keys, bounds)
 //!   mutant     faults on purpose, in builds made for that
@@ -18,6 +19,7 @@
 //! Each layer uses only those below it. A test holds them to it.
 
 pub mod clock;
+pub mod codec;
 pub mod command;
 pub mod data;
 pub mod disk;

@@ -1,24 +1,10 @@
 //! Users and roles, as the meta shard keeps them. [`crate::data::access`] says what they allow.
-//!
-//! ```text
-//!   users   version u64 | (name | grant) ... of roles | (name | user) ...
-//!   user    enabled u8 | role ... | grant | salt 16 | password hash 32 ... | token ...
-//!   token   name | hash 32 | option expiry u64
-//!   grant   admin u8 | read ... | write ... | watch ... | channel ... | command rule ...
-//!
-//!   x ...   count u16, and so many; names, prefixes and rules are texts
-//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, BytesMut};
-
-use super::codec::DecodeError;
-use super::codec::fields::{
-    get_bool, get_list, get_option, get_text, put_list, put_option, put_text,
-};
+use crate::codec::{Encode, layout};
 
 /// All users and roles of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,33 +89,6 @@ impl User {
         let is_it = |token: &UserToken| token.hash == *hash && token.is_valid(now_ms);
         self.is_enabled && (self.passwords.contains(hash) || self.tokens.iter().any(is_it))
     }
-
-    fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.is_enabled.into());
-        put_list(out, &self.roles, |out, role| put_text(out, role));
-        self.own.put(out);
-        out.put_slice(&self.salt);
-        put_list(out, &self.passwords, |out, hash| out.put_slice(&hash.0));
-        put_list(out, &self.tokens, |out, token| {
-            put_text(out, &token.name);
-            out.put_slice(&token.hash.0);
-            put_option(out, token.expires_at_ms);
-        });
-    }
-
-    fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        Ok(Self {
-            is_enabled: get_bool(input)?,
-            roles: get_list(input, get_text)?,
-            own: Grant::get(input)?,
-            salt: get_array(input)?,
-            passwords: get_list(input, |input| get_array(input).map(SecretHash))?,
-            tokens: get_list(input, |input| {
-                let (name, hash) = (get_text(input)?, SecretHash(get_array(input)?));
-                Ok(UserToken { name, hash, expires_at_ms: get_option(input)? })
-            })?,
-        })
-    }
 }
 
 impl Users {
@@ -139,92 +98,32 @@ impl Users {
         Rights(roles.chain([&user.own]).cloned().collect())
     }
 
-    /// Returns how many bytes [`Users::put`] writes.
+    /// Returns how many bytes they take when encoded.
     pub fn bytes(&self) -> usize {
-        let mut out = BytesMut::new();
-        self.put(&mut out);
-        out.len()
-    }
-
-    /// Appends their bytes.
-    pub fn put(&self, out: &mut BytesMut) {
-        out.put_u64(self.version);
-        put_list(out, &self.roles, |out, (name, grant)| {
-            put_text(out, name);
-            grant.put(out);
-        });
-        put_list(out, &self.users, |out, (name, user)| {
-            put_text(out, name);
-            user.put(out);
-        });
-    }
-
-    /// Takes them off the front of `input`.
-    pub fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        Ok(Self {
-            version: input.try_get_u64()?,
-            roles: get_list(input, |input| Ok((get_text(input)?, Grant::get(input)?)))?,
-            users: get_list(input, |input| Ok((get_text(input)?, User::get(input)?)))?,
-        })
+        self.encoded_len()
     }
 }
 
 impl Grant {
-    fn lists(&self) -> [&[String]; 5] {
-        [&self.read, &self.write, &self.watch, &self.channels, &self.commands]
-    }
-
     /// Returns how many bytes it takes in an entry.
     pub fn bytes(&self) -> usize {
-        let list = |texts: &[String]| 2 + texts.iter().map(|text| 2 + text.len()).sum::<usize>();
-        1 + self.lists().into_iter().map(list).sum::<usize>()
-    }
-
-    fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.is_admin.into());
-        for list in self.lists() {
-            put_list(out, list, |out, text| put_text(out, text));
-        }
-    }
-
-    fn get(input: &mut impl Buf) -> Result<Arc<Self>, DecodeError> {
-        Ok(Arc::new(Self {
-            is_admin: get_bool(input)?,
-            read: get_list(input, get_text)?,
-            write: get_list(input, get_text)?,
-            watch: get_list(input, get_text)?,
-            channels: get_list(input, get_text)?,
-            commands: get_list(input, get_text)?,
-        }))
+        self.encoded_len()
     }
 }
 
-impl Rights {
-    /// Returns how many bytes [`Rights::put`] writes.
-    pub fn bytes(&self) -> usize {
-        2 + self.0.iter().map(|grant| grant.bytes()).sum::<usize>()
-    }
-
-    /// Appends their bytes.
-    pub fn put(&self, out: &mut BytesMut) {
-        put_list(out, &self.0, |out, grant| grant.put(out));
-    }
-
-    /// Takes them off the front of `input`.
-    pub fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        get_list(input, Grant::get).map(Self)
-    }
-}
-
-fn get_array<const N: usize>(input: &mut impl Buf) -> Result<[u8; N], DecodeError> {
-    let mut bytes = [0; N];
-    input.try_copy_to_slice(&mut bytes)?;
-    Ok(bytes)
-}
+layout!(struct Users { version, roles, users });
+layout!(struct User { is_enabled, roles, own, salt, passwords, tokens });
+layout!(struct UserToken { name, hash, expires_at_ms });
+layout!(struct SecretHash { 0 });
+layout!(struct Grant { is_admin, read, write, watch, channels, commands });
+layout!(struct Rights { 0 });
 
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
+
     use super::*;
+    use crate::codec::{Decode, DecodeError};
     use crate::command::meta::MetaCommand;
     use crate::command::{Command, Entry};
     use crate::state::State;

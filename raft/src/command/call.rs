@@ -18,11 +18,12 @@
 
 use std::borrow::Cow;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::access::Rights;
-use super::codec::DecodeError;
-use super::codec::fields::{get_bool, get_key, put_key, put_length16};
+use crate::codec::{
+    Decode, DecodeError, Encode, Format, LIST32, List, Optional, Sink, Source, layout,
+};
 use crate::limits;
 use crate::types::{Key, Revision};
 
@@ -127,96 +128,40 @@ const HAS_RIGHTS: usize = 1 << 15;
 pub const DEPTH_MAX: u8 = 32;
 
 impl Call {
-    /// Returns how many bytes [`Call::put`] writes.
+    /// Returns how many bytes it takes when encoded.
     pub fn bytes(&self) -> usize {
-        2 + 2 + self.words.iter().map(|word| 4 + word.len()).sum::<usize>()
-    }
-
-    /// Appends its bytes.
-    pub fn put(&self, out: &mut BytesMut) {
-        out.put_u16(self.operation);
-        out.put_u16(u16::try_from(self.words.len()).expect("the number of words is bounded"));
-        self.words.iter().for_each(|word| put_bytes(out, word));
-    }
-
-    /// Takes one off the front of `input`.
-    pub fn get(input: &mut Bytes) -> Result<Self, DecodeError> {
-        let operation = input.try_get_u16()?;
-        // More than clients may send by now: an entry that cannot be read would halt the shard.
-        let count = input.try_get_u16()?;
-        let words = (0..count).map(|_| get_bytes(input)).collect::<Result<_, _>>()?;
-        Ok(Self { operation, words })
+        self.encoded_len()
     }
 }
 
-impl Batch {
-    /// Returns how many bytes [`Batch::put`] writes.
-    pub fn bytes(&self) -> usize {
-        let watched = self.watched.iter().map(|(key, _)| 2 + key.as_bytes().len() + 8);
-        let rights = self.script_rights.as_ref().map_or(0, Rights::bytes);
-        20 + rights + watched.sum::<usize>() + self.calls.iter().map(Call::bytes).sum::<usize>()
-    }
+/// The calls of a batch or of a forwarded query.
+pub const CALLS: List = List::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
+/// The answers to calls, or none if a watched key had changed.
+pub const OUTPUTS: Optional<List> = Optional(LIST32);
 
-    /// Appends its bytes.
-    pub fn put(&self, out: &mut BytesMut) {
+// `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
+layout!(struct Call { operation, words });
+layout!(struct Published { is_sharded, channel, payload });
+
+impl Encode for Batch {
+    fn put(&self, out: &mut impl Sink) {
         let flag = if self.script_rights.is_some() { HAS_RIGHTS } else { 0 };
-        put_length16(out, self.watched.len() | flag);
-        for (key, revision) in &self.watched {
-            put_key(out, key);
-            out.put_u64(revision.0);
-        }
-        out.put_u32(self.output_bytes_max);
-        out.put_u32(self.looks_max);
-        out.put_u64(self.seed);
-        put_calls(out, &self.calls);
+        out.len16(self.watched.len() | flag);
+        self.watched.iter().for_each(|watched| watched.put(out));
+        (self.output_bytes_max, self.looks_max, self.seed, &self.calls).put(out);
         self.script_rights.iter().for_each(|rights| rights.put(out));
     }
+}
 
-    /// Takes one off the front of `input`.
-    pub fn get(input: &mut Bytes) -> Result<Self, DecodeError> {
-        let count = usize::from(input.try_get_u16()?);
-        let watched =
-            (0..count & !HAS_RIGHTS).map(|_| Ok((get_key(input)?, Revision(input.try_get_u64()?))));
-        let watched = watched.collect::<Result<_, DecodeError>>()?;
-        let (output_bytes_max, looks_max) = (input.try_get_u32()?, input.try_get_u32()?);
-        let seed = input.try_get_u64()?;
-        let calls = get_calls(input)?;
-        let script_rights = (count & HAS_RIGHTS != 0).then(|| Rights::get(input)).transpose()?;
+impl Decode for Batch {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let count = usize::from(input.read::<u16>()?);
+        let watched = input.items(count & !HAS_RIGHTS)?;
+        let (output_bytes_max, looks_max, seed) = input.read()?;
+        let calls = CALLS.get(input)?;
+        let script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
         Ok(Self { watched, output_bytes_max, looks_max, seed, calls, script_rights })
     }
-}
-
-/// Appends calls behind their number.
-pub fn put_calls(out: &mut BytesMut, calls: &[Call]) {
-    put_length16(out, calls.len());
-    calls.iter().for_each(|call| call.put(out));
-}
-
-/// Takes off what [`put_calls`] appended.
-pub fn get_calls(input: &mut Bytes) -> Result<Vec<Call>, DecodeError> {
-    let count = usize::from(input.try_get_u16()?);
-    if limits::SCRIPT_WRITES_MAX < count {
-        return Err(DecodeError::OutOfBounds { what: "number of calls" });
-    }
-    (0..count).map(|_| Call::get(input)).collect()
-}
-
-/// Appends what calls answered.
-pub fn put_outputs(out: &mut BytesMut, outputs: Option<&[Output]>) {
-    out.put_u8(outputs.is_some().into());
-    if let Some(outputs) = outputs {
-        out.put_u32(u32::try_from(outputs.len()).expect("calls are bounded"));
-        outputs.iter().for_each(|output| output.put(out));
-    }
-}
-
-/// Takes off what [`put_outputs`] appended.
-pub fn get_outputs(input: &mut Bytes) -> Result<Option<Vec<Output>>, DecodeError> {
-    if !get_bool(input)? {
-        return Ok(None);
-    }
-    let count = input.try_get_u32()?;
-    (0..count).map(|_| Output::get(input)).collect::<Result<_, _>>().map(Some)
 }
 
 impl From<&Key> for Output {
@@ -248,75 +193,23 @@ impl Output {
         }
     }
 
-    /// Appends its bytes.
-    pub fn put(&self, out: &mut BytesMut) {
-        match self {
-            Self::Nil => out.put_u8(NIL),
-            Self::Done => out.put_u8(DONE),
-            Self::Integer(number) => {
-                out.put_u8(INTEGER);
-                out.put_i64(*number);
-            }
-            Self::Bytes(bytes) => {
-                out.put_u8(BYTES);
-                put_bytes(out, bytes);
-            }
-            Self::Number(number) => {
-                out.put_u8(NUMBER);
-                put_bytes(out, number.as_bytes());
-            }
-            Self::List(list) => put_list(out, LIST, list),
-            Self::Set(list) => put_list(out, SET, list),
-            Self::Map(pairs) => put_pairs(out, MAP, pairs),
-            Self::Pairs(pairs) => put_pairs(out, PAIRS, pairs),
-            Self::Named(pairs) => put_pairs(out, NAMED, pairs),
-            Self::Failed(text) => {
-                out.put_u8(FAILED);
-                put_bytes(out, text.as_bytes());
-            }
-            Self::Error(text) => {
-                out.put_u8(ERROR);
-                put_bytes(out, text.as_bytes());
-            }
-            Self::Status(text) => {
-                out.put_u8(STATUS);
-                put_bytes(out, text.as_bytes());
-            }
-            Self::Publishing(answer, messages) => {
-                out.put_u8(PUBLISHING);
-                answer.put(out);
-                out.put_u32(u32::try_from(messages.len()).expect("a script's are bounded"));
-                for Published { is_sharded, channel, payload } in messages {
-                    out.put_u8((*is_sharded).into());
-                    put_bytes(out, channel);
-                    put_bytes(out, payload);
-                }
-            }
-        }
-    }
-
-    /// Takes one off the front of `input`.
-    pub fn get(input: &mut Bytes) -> Result<Self, DecodeError> {
-        Self::get_within(input, DEPTH_MAX)
-    }
-
-    fn get_within(input: &mut Bytes, depth: u8) -> Result<Self, DecodeError> {
-        Ok(match input.try_get_u8()? {
+    fn get_within(input: &mut impl Source, depth: u8) -> Result<Self, DecodeError> {
+        Ok(match input.read()? {
             NIL => Self::Nil,
             DONE => Self::Done,
-            INTEGER => Self::Integer(input.try_get_i64()?),
-            BYTES => Self::Bytes(get_bytes(input)?),
+            INTEGER => Self::Integer(input.read()?),
+            BYTES => Self::Bytes(input.read()?),
             LIST | MAP | PAIRS | NAMED | SET | PUBLISHING if depth == 0 => {
                 return Err(DecodeError::OutOfBounds { what: "depth of lists" });
             }
             tag @ (LIST | SET) => {
-                let count = input.try_get_u32()?;
+                let count = input.read::<u32>()?;
                 let items = (0..count).map(|_| Self::get_within(input, depth - 1));
                 let items = items.collect::<Result<_, _>>()?;
                 if tag == LIST { Self::List(items) } else { Self::Set(items) }
             }
             tag @ (MAP | PAIRS | NAMED) => {
-                let count = input.try_get_u32()?;
+                let count = input.read::<u32>()?;
                 let mut get = || Self::get_within(input, depth - 1);
                 let pairs = (0..count).map(|_| Ok((get()?, get()?)));
                 let pairs = pairs.collect::<Result<_, DecodeError>>()?;
@@ -331,13 +224,7 @@ impl Output {
             ERROR => Self::Error(get_text(input)?),
             PUBLISHING => {
                 let answer = Self::get_within(input, depth - 1)?;
-                let messages = (0..input.try_get_u32()?).map(|_| {
-                    let is_sharded = get_bool(input)?;
-                    let (channel, payload) = (get_bytes(input)?, get_bytes(input)?);
-                    Ok(Published { is_sharded, channel, payload })
-                });
-                let messages = messages.collect::<Result<_, DecodeError>>()?;
-                Self::Publishing(Box::new(answer), messages)
+                Self::Publishing(Box::new(answer), LIST32.get(input)?)
             }
             STATUS => Self::Status(get_text(input)?.into()),
             tag => return Err(DecodeError::UnknownTag { what: "output", tag }),
@@ -345,34 +232,46 @@ impl Output {
     }
 }
 
-fn put_list(out: &mut BytesMut, tag: u8, list: &[Output]) {
-    out.put_u8(tag);
-    out.put_u32(u32::try_from(list.len()).expect("answers are bounded"));
-    list.iter().for_each(|output| output.put(out));
-}
-
-fn put_pairs(out: &mut BytesMut, tag: u8, pairs: &[(Output, Output)]) {
-    out.put_u8(tag);
-    out.put_u32(u32::try_from(pairs.len()).expect("answers are bounded"));
-    for (name, output) in pairs {
-        name.put(out);
-        output.put(out);
+impl Encode for Output {
+    fn put(&self, out: &mut impl Sink) {
+        match self {
+            Self::Nil => NIL.put(out),
+            Self::Done => DONE.put(out),
+            Self::Integer(number) => (INTEGER, number).put(out),
+            Self::Bytes(bytes) => (BYTES, bytes).put(out),
+            Self::Number(number) => put_text(out, NUMBER, number),
+            Self::List(list) => put_list(out, LIST, list),
+            Self::Set(list) => put_list(out, SET, list),
+            Self::Map(pairs) => put_list(out, MAP, pairs),
+            Self::Pairs(pairs) => put_list(out, PAIRS, pairs),
+            Self::Named(pairs) => put_list(out, NAMED, pairs),
+            Self::Failed(text) => put_text(out, FAILED, text),
+            Self::Error(text) => put_text(out, ERROR, text),
+            Self::Status(text) => put_text(out, STATUS, text),
+            Self::Publishing(answer, messages) => {
+                (PUBLISHING, answer).put(out);
+                out.list32(messages.iter());
+            }
+        }
     }
 }
 
-fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32(u32::try_from(bytes.len()).expect("words and answers are bounded"));
-    out.put_slice(bytes);
-}
-
-fn get_text(input: &mut Bytes) -> Result<String, DecodeError> {
-    Ok(String::from_utf8_lossy(&get_bytes(input)?).into_owned())
-}
-
-fn get_bytes(input: &mut Bytes) -> Result<Bytes, DecodeError> {
-    let len = usize::try_from(input.try_get_u32()?).unwrap_or(usize::MAX);
-    if input.len() < len {
-        return Err(DecodeError::Truncated);
+impl Decode for Output {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        Self::get_within(input, DEPTH_MAX)
     }
-    Ok(input.split_to(len))
+}
+
+fn put_list(out: &mut impl Sink, tag: u8, list: &[impl Encode]) {
+    tag.put(out);
+    out.list32(list.iter());
+}
+
+fn put_text(out: &mut impl Sink, tag: u8, text: &str) {
+    tag.put(out);
+    out.bytes32(text.as_bytes());
+}
+
+fn get_text(input: &mut impl Source) -> Result<String, DecodeError> {
+    Ok(String::from_utf8_lossy(&input.read::<Bytes>()?).into_owned())
 }

@@ -8,10 +8,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use bytes::{Buf, BufMut, BytesMut};
-
-use super::codec::DecodeError;
-use super::codec::fields::{get_list, put_length16, put_list};
+use crate::codec::{DecodeError, Encode, Sink, Source, layout};
 
 /// Which keys go when room must be made, by the names that Redis has for it. The numbers are in logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,12 +135,6 @@ impl Policy {
     pub fn counts_uses(self) -> bool {
         matches!(self.order(), Some(Order::Lfu | Order::Lru | Order::S3Fifo))
     }
-
-    /// Returns the policy with this number.
-    pub(crate) fn from_tag(tag: u8) -> Result<Self, DecodeError> {
-        let found = Self::ALL.into_iter().find(|policy| *policy as u8 == tag);
-        found.ok_or(DecodeError::UnknownTag { what: "policy", tag })
-    }
 }
 
 impl fmt::Display for Policy {
@@ -189,48 +180,25 @@ pub const EVICTION_BYTES: usize = 1 + 8 + 4 + 2;
 /// Bytes of a read of a namespace.
 pub const NAMESPACE_READ_BYTES: usize = 1 + 4;
 
-impl Eviction {
-    /// Returns how many bytes [`Eviction::put`] writes.
-    pub(super) fn bytes(&self) -> usize {
-        let of_namespaces = match self.namespace_reads.len() {
-            0 => 0,
-            reads => size_of::<u16>() + NAMESPACE_READ_BYTES * reads,
-        };
-        EVICTION_BYTES + size_of::<u32>() * self.reads.len() + of_namespaces
-    }
+layout!(enum Policy as u8, "policy", Self::ALL);
 
-    /// Appends its bytes.
-    pub(super) fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.policy as u8);
-        out.put_u64(self.bytes_max);
-        out.put_u32(self.keys_max);
-        put_length16(out, self.reads.len());
-        self.reads.iter().for_each(|hash| out.put_u32(*hash));
+impl Encode for Eviction {
+    fn put(&self, out: &mut impl Sink) {
+        (self.policy, self.bytes_max, self.keys_max, &self.reads).put(out);
         if !self.namespace_reads.is_empty() {
-            put_list(out, &self.namespace_reads, |out, (index, hash)| {
-                out.put_u8(*index);
-                out.put_u32(*hash);
-            });
+            self.namespace_reads.put(out);
         }
     }
+}
 
-    /// Takes off what [`Eviction::put`] appended, if it had no reads of namespaces.
-    pub(super) fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        let policy = Policy::from_tag(input.try_get_u8()?)?;
-        let (bytes_max, keys_max) = (input.try_get_u64()?, input.try_get_u32()?);
-        let count = input.try_get_u16()?;
-        let reads = (0..count).map(|_| input.try_get_u32()).collect::<Result<_, _>>()?;
-        Ok(Self { policy, bytes_max, keys_max, reads, namespace_reads: Vec::new() })
-    }
-
-    /// Does the same if it had some.
-    pub(super) fn get_with_namespaces(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        let mut eviction = Self::get(input)?;
-        eviction.namespace_reads =
-            get_list(input, |input| Ok((input.try_get_u8()?, input.try_get_u32()?)))?;
-        if eviction.namespace_reads.is_empty() {
+impl Eviction {
+    /// Reads one. The entry's version says whether it has reads of namespaces.
+    pub(super) fn get(input: &mut impl Source, has_namespaces: bool) -> Result<Self, DecodeError> {
+        let (policy, bytes_max, keys_max, reads) = input.read()?;
+        let namespace_reads = if has_namespaces { input.read()? } else { Vec::new() };
+        if has_namespaces && namespace_reads.is_empty() {
             return Err(DecodeError::OutOfBounds { what: "number of reads" });
         }
-        Ok(eviction)
+        Ok(Self { policy, bytes_max, keys_max, reads, namespace_reads })
     }
 }

@@ -1,16 +1,8 @@
 //! Libraries of functions in Lua, as the meta shard keeps them.
-//!
-//! ```text
-//!   libraries   version u64 | count u16 | (name text | code value | functions u16 | function ...) ...
-//!   function    name text | description text | flags u16 | flag text ...
-//! ```
 
 use std::collections::BTreeMap;
 
-use bytes::{Buf, BufMut, BytesMut};
-
-use super::codec::DecodeError;
-use super::codec::fields::{get_list, get_text, get_value, put_list, put_text, put_value};
+use crate::codec::{Encode, layout};
 use crate::types::Value;
 
 /// All libraries of a cluster.
@@ -51,45 +43,22 @@ impl Libraries {
         })
     }
 
-    /// Returns how many bytes [`Libraries::put`] writes.
+    /// Returns how many bytes they take when encoded.
     pub fn bytes(&self) -> usize {
-        let mut out = BytesMut::new();
-        self.put(&mut out);
-        out.len()
-    }
-
-    /// Appends their bytes.
-    pub fn put(&self, out: &mut BytesMut) {
-        out.put_u64(self.version);
-        put_list(out, &self.by_name, |out, (name, library)| {
-            put_text(out, name);
-            put_value(out, &library.code);
-            put_list(out, &library.functions, |out, function| {
-                put_text(out, &function.name);
-                put_text(out, &function.description);
-                put_list(out, &function.flags, |out, flag| put_text(out, flag));
-            });
-        });
-    }
-
-    /// Takes them off the front of `input`.
-    pub fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        let version = input.try_get_u64()?;
-        let by_name = get_list(input, |input| {
-            let (name, code) = (get_text(input)?, get_value(input)?);
-            let functions = get_list(input, |input| {
-                let (name, description) = (get_text(input)?, get_text(input)?);
-                Ok(Function { name, description, flags: get_list(input, get_text)? })
-            })?;
-            Ok((name, Library { code, functions }))
-        })?;
-        Ok(Self { version, by_name })
+        self.encoded_len()
     }
 }
 
+layout!(struct Libraries { version, by_name });
+layout!(struct Library { code, functions });
+layout!(struct Function { name, description, flags });
+
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
+
     use super::*;
+    use crate::codec::Decode;
     use crate::command::meta::MetaCommand;
     use crate::command::{Command, Entry};
     use crate::state::State;

@@ -1,22 +1,9 @@
 //! Namespaces: key prefixes with settings of their own.
-//!
-//! ```text
-//!   namespaces  version u64 | count u16 | namespace ..., ascending by prefix
-//!   namespace   name text | prefix text | option quota u64 | 0, or 1 policy u8
-//!               | option default ttl u64 | option largest value u64
-//!   violation   limit u8 | bytes max u64 | name text
-//! ```
 
 use std::fmt;
 
-use bytes::{Buf, BufMut, BytesMut};
-
-use super::codec::DecodeError;
-use super::codec::fields::{
-    get_bool, get_list, get_option, get_text, get_ttl_option, put_list, put_option, put_text,
-    put_ttl_option,
-};
 use super::eviction::Policy;
+use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use crate::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use crate::types::TtlMs;
 
@@ -131,50 +118,9 @@ impl Namespaces {
         share
     }
 
-    /// Returns how many bytes [`Namespaces::put`] writes.
+    /// Returns how many bytes they take when encoded.
     pub fn bytes(&self) -> usize {
-        let mut out = BytesMut::new();
-        self.put(&mut out);
-        out.len()
-    }
-
-    /// Appends their bytes.
-    pub fn put(&self, out: &mut BytesMut) {
-        out.put_u64(self.version);
-        put_list(out, &self.list, |out, it| {
-            put_text(out, &it.name);
-            put_text(out, &it.prefix);
-            put_option(out, it.quota_bytes);
-            out.put_u8(it.policy.is_some().into());
-            out.extend(it.policy.map(|policy| policy as u8));
-            put_ttl_option(out, it.default_ttl);
-            put_option(out, it.value_bytes_max);
-        });
-    }
-
-    /// Takes them off the front of `input`.
-    pub fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        let version = input.try_get_u64()?;
-        let list: Vec<Namespace> = get_list(input, |input| {
-            Ok(Namespace {
-                name: get_text(input)?,
-                prefix: get_text(input)?,
-                quota_bytes: get_option(input)?,
-                policy: if get_bool(input)? {
-                    Some(Policy::from_tag(input.try_get_u8()?)?)
-                } else {
-                    None
-                },
-                default_ttl: get_ttl_option(input)?,
-                value_bytes_max: get_option(input)?,
-            })
-        })?;
-        if NAMESPACES_MAX < list.len()
-            || !list.is_sorted_by(|a, b| a.prefix < b.prefix && !a.overlaps(b))
-        {
-            return Err(DecodeError::OutOfBounds { what: "list of namespaces" });
-        }
-        Ok(Self { version, list })
+        self.encoded_len()
     }
 }
 
@@ -208,23 +154,6 @@ impl Violation {
         };
         format!("{code} {self}; the command changed nothing, see `steadfast namespace list`")
     }
-
-    /// Appends its bytes.
-    pub fn put(&self, out: &mut BytesMut) {
-        out.put_u8(self.limit as u8);
-        out.put_u64(self.bytes_max);
-        put_text(out, &self.namespace);
-    }
-
-    /// Takes it off the front of `input`.
-    pub fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        let limit = match input.try_get_u8()? {
-            0 => Limit::Quota,
-            1 => Limit::ValueSize,
-            tag => return Err(DecodeError::UnknownTag { what: "limit", tag }),
-        };
-        Ok(Self { limit, bytes_max: input.try_get_u64()?, namespace: get_text(input)? })
-    }
 }
 
 impl fmt::Display for Violation {
@@ -242,8 +171,32 @@ impl fmt::Display for Violation {
     }
 }
 
+impl Encode for Namespaces {
+    fn put(&self, out: &mut impl Sink) {
+        (self.version, &self.list).put(out);
+    }
+}
+
+impl Decode for Namespaces {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let (version, list): (u64, Vec<Namespace>) = input.read()?;
+        if NAMESPACES_MAX < list.len()
+            || !list.is_sorted_by(|a, b| a.prefix < b.prefix && !a.overlaps(b))
+        {
+            return Err(DecodeError::OutOfBounds { what: "list of namespaces" });
+        }
+        Ok(Self { version, list })
+    }
+}
+
+layout!(struct Namespace { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
+layout!(struct Violation { limit, bytes_max, namespace });
+layout!(enum Limit as u8, "limit", [Self::Quota, Self::ValueSize]);
+
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
+
     use super::*;
 
     fn namespace(name: &str, prefix: &str) -> Namespace {

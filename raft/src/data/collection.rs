@@ -3,8 +3,6 @@
 //! Each type is one of two structures, or both: a [`Sequence`], and a [`super::map::Map`] over one. All of them share what
 //! did not change with their clones, so a view of a collection costs nothing and a change costs its own size.
 
-use bytes::{Buf, BufMut, BytesMut};
-
 use super::bloom::{self, Bloom};
 use super::hash::{END_MAX, Hash};
 use super::list::List;
@@ -13,8 +11,7 @@ use super::sequence::{Item, Sequence};
 use super::set::Set;
 use super::stream::{self, Stream};
 use super::zset::{Scored, SortedSet};
-use crate::command::codec::DecodeError;
-use crate::command::codec::fields::{get_option, get_value, put_option, put_value_bytes};
+use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use crate::types::{LogTime, Value};
 
 /// What a collection is counted with besides its items, and each item besides its bytes: the sizes of the parts that
@@ -116,13 +113,6 @@ impl Kind {
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
-
-    /// Takes its number off the front of `input`.
-    pub fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        let tag = input.try_get_u8()?;
-        let kind = Self::ALL.into_iter().find(|kind| *kind as u8 == tag);
-        kind.ok_or(DecodeError::UnknownTag { what: "type of a value", tag })
-    }
 }
 
 /// How what a key holds is written: its type, and whether fields of a hash come with their ends. Where none ends they
@@ -139,16 +129,20 @@ impl Form {
     pub fn of(kind: Kind) -> Self {
         Self { kind, with_ends: false }
     }
+}
 
-    /// Appends its number.
-    pub fn put(self, out: &mut BytesMut) {
-        out.put_u8(self.kind as u8 | if self.with_ends { WITH_ENDS } else { 0 });
+layout!(enum Kind as u8, "type of a value", Self::ALL);
+
+impl Encode for Form {
+    fn put(&self, out: &mut impl Sink) {
+        (self.kind as u8 | if self.with_ends { WITH_ENDS } else { 0 }).put(out);
     }
+}
 
-    /// Takes its number off the front of `input`.
-    pub fn get(input: &mut impl Buf) -> Result<Self, DecodeError> {
-        let tag = input.try_get_u8()?;
-        let kind = Kind::get(&mut &[tag & !WITH_ENDS][..])?;
+impl Decode for Form {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let tag: u8 = input.read()?;
+        let kind = Kind::from_bytes(&[tag & !WITH_ENDS][..])?;
         let with_ends = tag & WITH_ENDS != 0;
         if with_ends && kind != Kind::Hash {
             return Err(DecodeError::UnknownTag { what: "type of a value", tag });
@@ -271,8 +265,8 @@ impl Collection {
     }
 
     /// Appends all items behind their number.
-    pub fn put(&self, out: &mut BytesMut) {
-        out.put_u32(u32::try_from(self.len()).expect("what is sent as a whole is small"));
+    pub fn put(&self, out: &mut impl Sink) {
+        out.len32(self.len());
         self.entries().iter().for_each(|entry| self.put_item(out, entry));
     }
 
@@ -282,31 +276,31 @@ impl Collection {
     ///   hash  option end u64, if one of its fields has any | field | value
     ///   list  item       set  member       zset  score f64 | member       stream, filter  record
     /// ```
-    pub fn put_item(&self, out: &mut BytesMut, entry: Item<'_>) {
+    pub fn put_item(&self, out: &mut impl Sink, entry: Item<'_>) {
         match self {
-            Self::List(_) | Self::Stream(_) | Self::Bloom(_) => put_value_bytes(out, entry.bytes()),
+            Self::List(_) | Self::Stream(_) | Self::Bloom(_) => out.bytes32(entry.bytes()),
             Self::Hash(hash) => {
                 let Pair { name, value } = Pair::of(entry);
                 if hash.ends().is_some() {
-                    put_option(out, hash.end(name.bytes()).map(|end| end.0));
+                    hash.end(name.bytes()).put(out);
                 }
-                put_value_bytes(out, name.bytes());
-                put_value_bytes(out, value.bytes());
+                out.bytes32(name.bytes());
+                out.bytes32(value.bytes());
             }
-            Self::Set(_) => put_value_bytes(out, Pair::of(entry).name.bytes()),
+            Self::Set(_) => out.bytes32(Pair::of(entry).name.bytes()),
             Self::SortedSet(_) => {
                 let Scored { member, score } = Scored::of(entry);
-                out.put_u64(score.to_bits());
-                put_value_bytes(out, member.bytes());
+                score.to_bits().put(out);
+                out.bytes32(member.bytes());
             }
         }
     }
 
     /// Takes off what [`Collection::put`] appended.
-    pub fn get(form: Form, input: &mut impl Buf) -> Result<Self, DecodeError> {
+    pub fn get(form: Form, input: &mut impl Source) -> Result<Self, DecodeError> {
         let collection = Self::new(form.kind);
         let mut collection = collection.ok_or(DecodeError::OutOfBounds { what: "type" })?;
-        for _ in 0..input.try_get_u32()? {
+        for _ in 0..input.read::<u32>()? {
             collection.get_item(form, input)?;
         }
         Ok(collection)
@@ -314,38 +308,38 @@ impl Collection {
 
     /// Takes an item off the front of `input`, as [`Collection::put_item`] appended it. Returns whether it comes behind
     /// all that are there, as it must.
-    pub fn get_item(&mut self, form: Form, input: &mut impl Buf) -> Result<bool, DecodeError> {
+    pub fn get_item(&mut self, form: Form, input: &mut impl Source) -> Result<bool, DecodeError> {
         let behind = |at: usize, len: usize| at + 1 == len;
         Ok(match self {
             Self::Hash(hash) => {
-                let end = if form.with_ends { get_option(input)?.map(LogTime) } else { None };
+                let end = if form.with_ends { input.read::<Option<LogTime>>()? } else { None };
                 if end.is_some_and(|end| END_MAX < end) {
                     return Err(DecodeError::OutOfBounds { what: "end of a field" });
                 }
-                let (field, value) = (get_value(input)?, get_value(input)?);
+                let (field, value) = (Value::get(input)?, Value::get(input)?);
                 hash.add(field.as_bytes(), value.as_bytes(), end)
                     && behind(hash.fields().place(field.as_bytes()), hash.len())
             }
             Self::Set(set) => {
-                let member = get_value(input)?;
+                let member = Value::get(input)?;
                 set.set(member.as_bytes(), &[]) && behind(set.place(member.as_bytes()), set.len())
             }
             Self::List(list) => {
-                let item = get_value(input)?;
+                let item = Value::get(input)?;
                 list.push(item.as_bytes());
                 true
             }
             Self::SortedSet(set) => {
-                let score = f64::from_bits(input.try_get_u64()?);
-                let member = get_value(input)?;
+                let score = f64::from_bits(input.read()?);
+                let member = Value::get(input)?;
                 if score.is_nan() {
                     return Err(DecodeError::OutOfBounds { what: "score" });
                 }
                 set.set(member.as_bytes(), score).is_none()
                     && behind(set.below(score, member.as_bytes()), set.len())
             }
-            Self::Stream(stream) => stream.load(get_value(input)?.as_bytes()),
-            Self::Bloom(filter) => filter.load(get_value(input)?.as_bytes()),
+            Self::Stream(stream) => stream.load(Value::get(input)?.as_bytes()),
+            Self::Bloom(filter) => filter.load(Value::get(input)?.as_bytes()),
         })
     }
 }

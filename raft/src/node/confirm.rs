@@ -24,20 +24,20 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::Inner;
+use crate::codec::{Decode, DecodeError, Encode, Sink, layout};
 use crate::mutant::Mutant;
 use crate::shard::Shard;
 use crate::shard::confirm::QuorumCheck;
 use crate::shard::read::ReadBatch;
 use crate::transport::frame::Kind;
 use crate::transport::link::{NoAnswer, Waiting};
-use crate::transport::wire::{Malformed, end, take_flag};
 use crate::types::{GroupId, NodeId, ReplicaId, Term, Vote};
 
 /// Longest time that an unfinished round holds the next one up.
@@ -226,66 +226,43 @@ async fn answer(
 
 impl Inner {
     /// Answers a leader that asks whether this node has voted for anyone above it.
-    pub(super) fn confirms(&self, body: Bytes) -> Result<Bytes, Malformed> {
+    pub(super) fn confirms(&self, body: Bytes) -> Result<Bytes, DecodeError> {
         let questions = decode(body)?;
         let mut answer = BytesMut::with_capacity(3 + questions.len());
-        answer.put_u8(VERSION);
-        answer.put_u16(count(questions.len()));
+        VERSION.put(&mut answer);
+        answer.len16(questions.len());
         for Question { group, to, term } in questions {
             let vote = Vote { term, committed: true };
             let confirms = self.shard_of(group).is_some_and(|shard| shard.confirms(to, vote));
-            answer.put_u8(confirms.into());
+            confirms.put(&mut answer);
         }
         Ok(answer.freeze())
     }
 }
 
-fn count(len: usize) -> u16 {
-    u16::try_from(len).expect("a node has few shards")
-}
+layout!(struct Question { group, to, term });
 
 fn encode(questions: &[Question]) -> Bytes {
     let mut body = BytesMut::with_capacity(3 + 32 * questions.len());
-    body.put_u8(VERSION);
-    body.put_u16(count(questions.len()));
-    for Question { group, to, term } in questions {
-        body.put_u64(group.to_bits());
-        body.put_u64(to.0);
-        body.put_u64(term.number);
-        body.put_u64(term.leader.0);
-    }
+    VERSION.put(&mut body);
+    body.list16(questions.iter());
     body.freeze()
 }
 
-fn decode(mut body: Bytes) -> Result<Vec<Question>, Malformed> {
-    let count = version_and_count(&mut body)?;
-    let mut questions = Vec::new();
-    for _ in 0..count {
-        let group = GroupId::from_bits(body.try_get_u64()?);
-        let to = ReplicaId(body.try_get_u64()?);
-        let term = Term { number: body.try_get_u64()?, leader: ReplicaId(body.try_get_u64()?) };
-        questions.push(Question { group, to, term });
-    }
-    end(&body)?;
-    Ok(questions)
+fn decode(body: Bytes) -> Result<Vec<Question>, DecodeError> {
+    Vec::from_versioned(body, VERSION, "a confirmation")
 }
 
 /// Reads an answer to so many questions.
-fn decode_answer(mut body: Bytes, asked: usize) -> Result<Vec<bool>, Malformed> {
-    let count = version_and_count(&mut body)?;
-    if usize::from(count) != asked {
-        return Err(Malformed(format!("{count} answers to {asked} questions")));
+fn decode_answer(body: Bytes, asked: usize) -> Result<Vec<bool>, DecodeError> {
+    let answers = Vec::from_versioned(body, VERSION, "a confirmation")?;
+    if answers.len() != asked {
+        return Err(DecodeError::Invalid(format!(
+            "{} answers to {asked} questions",
+            answers.len()
+        )));
     }
-    let answers = (0..count).map(|_| take_flag(&mut body)).collect::<Result<_, _>>()?;
-    end(&body)?;
     Ok(answers)
-}
-
-fn version_and_count(body: &mut Bytes) -> Result<u16, Malformed> {
-    match body.try_get_u8()? {
-        VERSION => Ok(body.try_get_u16()?),
-        other => Err(Malformed(format!("a confirmation of version {other}"))),
-    }
 }
 
 #[cfg(test)]

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::api::{Refusal, RequestError};
 use super::{Inner, Node};
+use crate::codec::{Decode, Encode};
 use crate::command::Command;
 use crate::command::eviction::Policy;
 use crate::command::meta::MetaCommand;
@@ -15,7 +16,6 @@ use crate::limits;
 use crate::shard::Shard;
 use crate::state::State;
 use crate::transport::frame::{Kind, Refused};
-use crate::transport::wire::{Malformed, end};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The part by which a node may be over its bound, while leaders elsewhere make room: one in so many.
@@ -84,7 +84,7 @@ impl Inner {
         if leader == Some(self.me()) {
             shard.limit_growth(self.me(), growth);
         } else if let Some(peer) = leader.and_then(|leader| self.transport().peer(leader)) {
-            let body = Bytes::copy_from_slice(&growth.to_be_bytes());
+            let body = growth.to_bytes();
             // It is said again in a second: whether it arrives need not be known.
             drop(peer.request(Kind::Room, shard.group(), body));
         }
@@ -95,13 +95,9 @@ impl Inner {
         &self,
         node: NodeId,
         group: GroupId,
-        mut body: Bytes,
+        body: Bytes,
     ) -> Result<Bytes, Refused> {
-        let mut read = || {
-            let growth = body.try_get_i64()?;
-            end(&body).map(|()| growth)
-        };
-        let growth = read().map_err(|error: Malformed| Refused::from(error))?;
+        let growth = i64::from_bytes(body)?;
         if let Some(shard) = self.shard_of(group) {
             shard.limit_growth(node, growth);
             shard.make_room();

@@ -26,16 +26,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use rand::{Rng, RngExt};
 
+use crate::codec::{DecodeError, Encode, Format, MILLIS32, Source};
 use crate::disk::{Disk, is_passing};
 use crate::node::facts;
 use crate::node::record::{Record, RecordError};
 use crate::transport::boots::Boots;
 use crate::transport::bootstrap::Claim;
 use crate::transport::handshake::Member;
-use crate::transport::wire::{Malformed, end, take_flag};
 use crate::types::{Boot, ClusterId, DirectoryId, NodeId, Release};
 
 const RECORD: Record = Record { name: "identity", magic: *b"stdf-idn", version: 3 };
@@ -252,31 +252,20 @@ impl Known {
 
     fn encode(&self) -> Bytes {
         let mut body = BytesMut::new();
-        body.put_u128(self.directory.0);
-        self.boots.put(&mut body);
-        body.put_u32(u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX));
-        body.put_u8(u8::from(self.claim.is_some()));
-        if let Some(claim) = &self.claim {
-            claim.put(&mut body);
-        }
+        (self.directory, &self.boots).put(&mut body);
+        MILLIS32.put(&self.lease, &mut body);
+        self.claim.put(&mut body);
         if FIRST_VERSION < self.version() {
-            body.put_u16(self.needs.major);
-            body.put_u16(self.needs.minor);
+            self.needs.put(&mut body);
         }
         body.freeze()
     }
 
-    fn decode(version: u16, mut body: Bytes) -> Result<Self, Malformed> {
-        let directory = DirectoryId(body.try_get_u128()?);
-        let boots = Boots::get(&mut body)?;
-        let lease = Duration::from_millis(body.try_get_u32()?.into());
-        let claim = take_flag(&mut body)?.then(|| Claim::get(&mut body)).transpose()?;
-        let needs = if version == FIRST_VERSION {
-            Release::FIRST
-        } else {
-            Release { major: body.try_get_u16()?, minor: body.try_get_u16()? }
-        };
-        end(&body)?;
+    fn decode(version: u16, mut body: Bytes) -> Result<Self, DecodeError> {
+        let (directory, boots) = body.read()?;
+        let (lease, claim) = (MILLIS32.get(&mut body)?, body.read()?);
+        let needs = if version == FIRST_VERSION { Release::FIRST } else { body.read()? };
+        body.end()?;
         Ok(Self { directory, boots, lease, claim, needs })
     }
 }

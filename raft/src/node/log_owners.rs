@@ -28,12 +28,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, BytesMut};
-
 use super::Inner;
 use super::record::{Record, RecordError};
+use crate::codec::{Decode, Encode, layout};
 use crate::disk::Disk;
-use crate::transport::wire::{Malformed, end, take_flag};
 use crate::types::{GroupId, ReplicaId};
 
 const RECORD: Record = Record { name: "holdings", magic: *b"stdf-hld", version: 1 };
@@ -55,6 +53,8 @@ struct LogOwner {
     is_over: bool,
 }
 
+layout!(struct LogOwner { replica, is_over });
+
 /// What a replica finds that is about to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
@@ -69,20 +69,10 @@ pub(super) enum Found {
 impl LogOwners {
     /// Reads the file. Nothing is there in a new directory.
     pub(super) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, RecordError> {
-        let Some(mut body) = RECORD.read(disk, directory, ADVICE)? else {
+        let Some(body) = RECORD.read(disk, directory, ADVICE)? else {
             return Ok(Self::default());
         };
-        let mut read = || {
-            let count = body.try_get_u16()?;
-            let pair = |_| {
-                let group = GroupId::from_bits(body.try_get_u64()?);
-                let replica = ReplicaId(body.try_get_u64()?);
-                Ok((group, LogOwner { replica, is_over: take_flag(&mut body)? }))
-            };
-            let held = (0..count).map(pair).collect::<Result<_, Malformed>>()?;
-            end(&body).map(|()| held)
-        };
-        let held = read().map_err(|malformed| {
+        let held = BTreeMap::from_bytes(body).map_err(|malformed| {
             let path = directory.join(RECORD.name);
             RecordError::Damaged { path, malformed, advice: ADVICE }
         })?;
@@ -102,14 +92,7 @@ impl LogOwners {
 
     /// Writes the file.
     fn save(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        let mut body = BytesMut::new();
-        body.put_u16(u16::try_from(self.held.len()).expect("a node has few groups"));
-        for (group, held) in &self.held {
-            body.put_u64(group.to_bits());
-            body.put_u64(held.replica.0);
-            body.put_u8(held.is_over.into());
-        }
-        RECORD.replace(disk, directory, &body)
+        RECORD.replace(disk, directory, &self.held.to_bytes())
     }
 }
 

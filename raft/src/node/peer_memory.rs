@@ -23,8 +23,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
+use crate::codec::{Decode, DecodeError, Encode, layout};
 use crate::disk::Disk;
 use crate::mutant::Mutant;
 use crate::node::record::{Record, RecordError};
@@ -32,7 +33,6 @@ use crate::transport::boots::{Found, Start};
 use crate::transport::exchange::Exchange;
 use crate::transport::handshake::PeerInfo;
 use crate::transport::refusal::{Code, Refusal};
-use crate::transport::wire::{Malformed, end};
 use crate::types::{Boot, DirectoryId, NodeId, Sequence};
 
 const RECORD: Record = Record { name: "memory", magic: *b"stdf-mem", version: 1 };
@@ -209,29 +209,14 @@ fn lost_log(node: NodeId, recovered: Sequence, remembered: Sequence) -> Refusal 
     Refusal::new(Code::LostLog, text)
 }
 
+layout!(struct PeerRecord { directory, start, synced });
+
 fn encode(peers: &BTreeMap<NodeId, PeerRecord>) -> Bytes {
-    let mut body = BytesMut::new();
-    body.put_u16(u16::try_from(peers.len()).expect("a cluster has few nodes"));
-    for (node, peer) in peers {
-        body.put_u32(node.0);
-        body.put_u128(peer.directory.0);
-        body.put_u64(peer.start.boot.0);
-        body.put_u64(peer.start.nonce);
-        body.put_u64(peer.synced.0);
-    }
-    body.freeze()
+    peers.to_bytes()
 }
 
-fn decode(mut body: Bytes) -> Result<BTreeMap<NodeId, PeerRecord>, Malformed> {
-    let mut peers = BTreeMap::new();
-    for _ in 0..body.try_get_u16()? {
-        let (node, directory) = (NodeId(body.try_get_u32()?), DirectoryId(body.try_get_u128()?));
-        let start = Start { boot: Boot(body.try_get_u64()?), nonce: body.try_get_u64()? };
-        let synced = Sequence(body.try_get_u64()?);
-        peers.insert(node, PeerRecord { directory, start, synced });
-    }
-    end(&body)?;
-    Ok(peers)
+fn decode(body: Bytes) -> Result<BTreeMap<NodeId, PeerRecord>, DecodeError> {
+    BTreeMap::from_bytes(body)
 }
 
 #[cfg(test)]

@@ -7,15 +7,15 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
+use crate::codec::{Decode, DecodeError, Envelope, Sink};
 use crate::disk::{Disk, is_short};
 use crate::limits;
-use crate::transport::wire::{Malformed, end, take};
 use crate::types::Release;
 
-const HEAD_BYTES: usize = 14;
-const CRC_BYTES: usize = 4;
+/// Bytes of a file with an empty body.
+const BYTES_MIN: usize = 18;
 /// Longer files were not written here.
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -84,7 +84,7 @@ pub enum RecordError {
         /// The file.
         path: PathBuf,
         /// What is wrong.
-        malformed: Malformed,
+        malformed: DecodeError,
         /// What to do.
         advice: &'static str,
     },
@@ -125,7 +125,7 @@ impl Record {
         if known < found {
             return Err(RecordError::Newer { path, found, known });
         }
-        body(rest).map(|body| Some((found, body))).map_err(damaged)
+        Bytes::from_bytes(rest).map(|body| Some((found, body))).map_err(damaged)
     }
 
     /// Replaces the file. Once this returns the new bytes are durable. An error that passes
@@ -153,42 +153,25 @@ impl Record {
     }
 
     fn encode(self, body: &[u8]) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(HEAD_BYTES + body.len() + CRC_BYTES);
-        bytes.put_slice(&self.magic);
-        bytes.put_u16(self.version);
-        bytes.put_u32(u32::try_from(body.len()).expect("the file is small"));
-        bytes.put_slice(body);
-        let crc = crc32fast::hash(&bytes);
-        bytes.put_u32(crc);
-        bytes.freeze()
+        self.envelope().wrap(|out| out.bytes32(body))
     }
 
     /// Returns the version, and what follows it, of bytes that are whole.
-    fn check(self, mut bytes: Bytes) -> Result<(u16, Bytes), Malformed> {
-        let Some(crc_at) = bytes.len().checked_sub(CRC_BYTES).filter(|at| HEAD_BYTES <= *at) else {
-            return Err(Malformed(format!("{} bytes are too few", bytes.len())));
-        };
-        if crc32fast::hash(&bytes[..crc_at]) != (&bytes[crc_at..]).get_u32() {
-            return Err(Malformed::new("its checksum does not match"));
+    fn check(self, bytes: Bytes) -> Result<(u16, Bytes), DecodeError> {
+        if bytes.len() < BYTES_MIN {
+            return Err(DecodeError::Invalid(format!("{} bytes are too few", bytes.len())));
         }
-        bytes.truncate(crc_at);
-        if take(&mut bytes, self.magic.len())? != self.magic[..] {
-            return Err(Malformed(format!("it is no {} file", self.name)));
-        }
-        Ok((bytes.try_get_u16()?, bytes))
+        self.envelope().open(bytes)
+    }
+
+    fn envelope(self) -> Envelope {
+        Envelope { name: self.name, magic: self.magic, version: self.version }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "whoever writes files is where that holds up nobody")]
 fn wait_for_descriptor() {
     std::thread::sleep(limits::DESCRIPTOR_WAIT);
-}
-
-fn body(mut bytes: Bytes) -> Result<Bytes, Malformed> {
-    let count = usize::try_from(bytes.try_get_u32()?).unwrap_or(usize::MAX);
-    let body = take(&mut bytes, count)?;
-    end(&bytes)?;
-    Ok(body)
 }
 
 fn read_whole(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::Inner;
@@ -15,8 +14,8 @@ use super::api::{
     Answer, Bound, Consistency, Facts, Found, Guarantee, Operation, OutputsAnswer, Query,
     ReadAnswer, Refusal, RequestError, Scanned, Stages, UnknownOutcome, WriteAnswer, WriteResult,
 };
-use crate::command::codec::fields::{get_option, put_option};
-use crate::command::codec::{self, DecodeError};
+use crate::codec::{MILLIS64, Optional, layout};
+use crate::command::codec;
 use crate::command::increment::Counted;
 use crate::command::{Command, CommandResult};
 use crate::mutant::Mutant;
@@ -24,7 +23,7 @@ use crate::shard::Shard;
 use crate::shard::lookup::{self, Lookup, ReadFailure, WriteFailure};
 use crate::shard::propose::{Done, Overload};
 use crate::shard::scan::{Scan, Stretch};
-use crate::types::{LogTime, NodeId, ReplicaId, Revision, TtlMs};
+use crate::types::{LogTime, NodeId, ReplicaId, TtlMs};
 use crate::wal::Full;
 
 /// Why an attempt gave no answer.
@@ -255,10 +254,6 @@ fn overloaded(bound: Bound) -> AttemptError {
     Refusal::Overloaded { bound }.into()
 }
 
-const LINEARIZABLE: u8 = 0;
-const LEASE: u8 = 1;
-const STALE: u8 = 2;
-
 /// Whether any replica may carry it out, not the leader's alone.
 pub(super) fn takes_any_replica(operation: &Operation) -> bool {
     match operation {
@@ -351,50 +346,16 @@ impl Inner {
     }
 }
 
-pub(super) fn put_consistency(out: &mut BytesMut, consistency: Consistency) {
-    match consistency {
-        Consistency::Linearizable => out.put_u8(LINEARIZABLE),
-        Consistency::Lease => out.put_u8(LEASE),
-        Consistency::Stale { max_staleness, min_applied } => {
-            out.put_u8(STALE);
-            put_option(out, max_staleness.map(millis));
-            put_option(out, min_applied.map(|applied| applied.0));
-        }
-    }
-}
-
-pub(super) fn get_consistency(input: &mut Bytes) -> Result<Consistency, DecodeError> {
-    match input.try_get_u8()? {
-        LINEARIZABLE => Ok(Consistency::Linearizable),
-        LEASE => Ok(Consistency::Lease),
-        STALE => {
-            let max_staleness = get_option(input)?.map(Duration::from_millis);
-            let min_applied = get_option(input)?.map(Revision);
-            Ok(Consistency::Stale { max_staleness, min_applied })
-        }
-        tag => Err(DecodeError::UnknownTag { what: "consistency", tag }),
-    }
-}
-
-pub(super) fn put_guarantee(out: &mut BytesMut, guarantee: Guarantee) {
-    match guarantee {
-        Guarantee::Linearizable => out.put_u8(LINEARIZABLE),
-        Guarantee::Lease => out.put_u8(LEASE),
-        Guarantee::Stale { staleness } => {
-            out.put_u8(STALE);
-            out.put_u64(millis(staleness));
-        }
-    }
-}
-
-pub(super) fn get_guarantee(input: &mut Bytes) -> Result<Guarantee, DecodeError> {
-    match input.try_get_u8()? {
-        LINEARIZABLE => Ok(Guarantee::Linearizable),
-        LEASE => Ok(Guarantee::Lease),
-        STALE => Ok(Guarantee::Stale { staleness: Duration::from_millis(input.try_get_u64()?) }),
-        tag => Err(DecodeError::UnknownTag { what: "guarantee", tag }),
-    }
-}
+layout!(enum Consistency, "consistency" {
+    0 => Linearizable,
+    1 => Lease,
+    2 => Stale { max_staleness: Optional(MILLIS64), min_applied },
+});
+layout!(enum Guarantee, "guarantee" {
+    0 => Linearizable,
+    1 => Lease,
+    2 => Stale { staleness: MILLIS64 },
+});
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)

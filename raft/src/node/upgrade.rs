@@ -13,18 +13,18 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use super::{Inner, facts};
+use crate::codec::{Decode, DecodeError, Encode};
 use crate::disk::is_passing;
 use crate::limits;
 use crate::state::meta::Meta;
 use crate::transport::frame::{Kind, Reason, Refused};
 use crate::transport::peer::Peer;
 use crate::transport::refusal::{Code, Refusal};
-use crate::transport::wire::{Malformed, end};
 use crate::types::{GroupId, NodeId, Release};
 
 impl Inner {
@@ -101,14 +101,9 @@ pub(super) fn check_release(map: &Meta, build: &str) -> Result<(), Refusal> {
 }
 
 fn encode(release: Release) -> Bytes {
-    let mut body = BytesMut::new();
-    body.put_u16(release.major);
-    body.put_u16(release.minor);
-    body.freeze()
+    release.to_bytes()
 }
 
-fn decode(mut body: Bytes) -> Result<Release, Malformed> {
-    let release = Release { major: body.try_get_u16()?, minor: body.try_get_u16()? };
-    end(&body)?;
-    Ok(release)
+fn decode(body: Bytes) -> Result<Release, DecodeError> {
+    Release::from_bytes(body)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use crate::codec::Decode;
 use crate::command::eviction::Policy;
 
 /// The part of its bound that a full node keeps free, so that shares can change: one in so many.
@@ -48,7 +49,7 @@ impl Capacity {
 
     /// Returns the cluster's policy.
     pub fn policy(&self) -> Policy {
-        Policy::from_tag(self.0.policy.load(Ordering::Relaxed)).unwrap_or_default()
+        Policy::from_bytes(&[self.0.policy.load(Ordering::Relaxed)][..]).unwrap_or_default()
     }
 
     /// Returns how large one key may grow, if there is a bound: where nothing is evicted, a key costs the others

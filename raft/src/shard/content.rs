@@ -6,7 +6,8 @@ use openraft::StoredMembership;
 use openraft::entry::EntryPayload;
 
 use super::types::{EncodedEntry, RaftLogId, Types, position};
-use crate::command::codec::{self, DecodeError};
+use crate::codec::DecodeError;
+use crate::command::codec;
 use crate::state::{Applied, State};
 use crate::types::{LogPosition, LogTime};
 
@@ -40,7 +41,9 @@ impl From<Unreadable> for io::Error {
             }
             DecodeError::Truncated
             | DecodeError::Trailing { .. }
-            | DecodeError::OutOfBounds { .. } => io::ErrorKind::InvalidData,
+            | DecodeError::TooLarge { .. }
+            | DecodeError::OutOfBounds { .. }
+            | DecodeError::Invalid(_) => io::ErrorKind::InvalidData,
         };
         Self::new(kind, unreadable)
     }

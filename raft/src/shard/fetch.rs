@@ -10,20 +10,19 @@
 //!   chunk     1 | to u64 | log id | number u64                  answered by the chunk
 //! ```
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::Shard;
 use super::rpc::messages::{
-    Message, check_target, decode_answer, decode_request, encode_answer, encode_request,
+    check_target, decode_answer, decode_request, encode_answer, encode_request,
 };
-use super::rpc::{get_position, put_position};
 use super::snapshot_data::SnapshotData;
 use super::snapshots::ShardSnapshots;
+use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use crate::limits;
 use crate::snapshot::{Manifest, SnapshotError};
 use crate::transport::frame::{Kind, Reason, Refused};
 use crate::transport::peer::Peer;
-use crate::transport::wire::{Malformed, take_flag};
 use crate::types::{GroupId, LogPosition, ReplicaId};
 
 /// Asks which snapshot a peer has.
@@ -57,38 +56,18 @@ pub enum FetchError {
     Snapshot(#[from] SnapshotError),
 }
 
-impl Message for AskManifest {
-    fn put(&self, buffer: &mut BytesMut) {
-        buffer.put_u8(self.at_least.is_some().into());
-        if let Some(position) = self.at_least {
-            put_position(buffer, position);
-        }
-    }
+layout!(struct AskManifest { at_least });
+layout!(struct AskChunk { position, number });
 
-    fn get(bytes: &mut Bytes) -> Result<Self, Malformed> {
-        let at_least = take_flag(bytes)?.then(|| get_position(bytes)).transpose()?;
-        Ok(Self { at_least })
+impl Encode for Chunk {
+    fn put(&self, out: &mut impl Sink) {
+        out.raw(&self.0);
     }
 }
 
-impl Message for AskChunk {
-    fn put(&self, buffer: &mut BytesMut) {
-        put_position(buffer, self.position);
-        buffer.put_u64(self.number);
-    }
-
-    fn get(bytes: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self { position: get_position(bytes)?, number: bytes.try_get_u64()? })
-    }
-}
-
-impl Message for Chunk {
-    fn put(&self, buffer: &mut BytesMut) {
-        buffer.put_slice(&self.0);
-    }
-
-    fn get(bytes: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self(bytes.split_off(0)))
+impl Decode for Chunk {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        input.read_raw(input.rest().len()).map(Self)
     }
 }
 
@@ -123,7 +102,7 @@ pub async fn fetch(
     Ok(position)
 }
 
-async fn request<A: Message>(
+async fn request<A: Decode>(
     peer: &Peer,
     kind: Kind,
     group: GroupId,

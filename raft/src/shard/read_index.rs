@@ -46,18 +46,18 @@
 //! meanwhile, nothing was decided, and the read asks again until its deadline. A replica that does not
 //! come as far by then refuses, and so does one that has halted.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Shard;
 use super::lookup::{Found, Lookup, Query, ReadFailure};
 use super::machine::Progress;
 use super::read::Unconfirmed;
-use super::rpc::messages::{Message, check_target, decode_request, encode_answer};
+use super::rpc::messages::{check_target, decode_request, encode_answer};
 use super::shared_answer::SharedAnswers;
+use crate::codec::layout;
 use crate::mutant::Mutant;
 use crate::transport::frame::{Reason, Refused};
-use crate::transport::wire::Malformed;
 use crate::types::{LogTime, Revision, TtlMs};
 
 /// What a leader answers to a replica that is read from.
@@ -191,15 +191,4 @@ fn older(mut lookup: Lookup, since: Instant) -> Lookup {
     lookup
 }
 
-impl Message for ReadIndex {
-    fn put(&self, buffer: &mut BytesMut) {
-        buffer.put_u64(self.index);
-        buffer.put_u64(self.applied.0);
-        buffer.put_u64(self.stamp.0);
-    }
-
-    fn get(bytes: &mut Bytes) -> Result<Self, Malformed> {
-        let (index, applied) = (bytes.try_get_u64()?, Revision(bytes.try_get_u64()?));
-        Ok(Self { index, applied, stamp: LogTime(bytes.try_get_u64()?) })
-    }
-}
+layout!(struct ReadIndex { index, applied, stamp });

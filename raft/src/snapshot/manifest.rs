@@ -18,18 +18,16 @@
 
 use std::{fmt, io};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::{ReadFailure, SnapshotError, SnapshotReader};
+use crate::codec::{Encode, Envelope, Source};
 use crate::limits::CHUNK_BYTES;
-use crate::types::{GroupId, LogPosition, ReplicaId, Term};
+use crate::types::{GroupId, LogPosition};
 
-const MAGIC: &[u8; 8] = b"sfsnapsh";
 const VERSION: u16 = 1;
-const CRC_BYTES: usize = 4;
-/// Bytes of a manifest with an empty membership.
-const BYTES_MIN: usize = 74 + CRC_BYTES;
+const ENVELOPE: Envelope = Envelope { name: "manifest", magic: *b"sfsnapsh", version: VERSION };
 
 /// Describes a snapshot. Written after all chunks, so its presence says that they are there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,44 +60,21 @@ pub enum ManifestError {
 impl Manifest {
     /// Returns the bytes of the manifest.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(BYTES_MIN + self.membership.len());
-        bytes.put_slice(MAGIC);
-        bytes.put_u16(VERSION);
-        bytes.put_u64(self.group.to_bits());
-        bytes.put_u64(self.position.term.number);
-        bytes.put_u64(self.position.term.leader.0);
-        bytes.put_u64(self.position.index);
-        bytes.put_u64(self.chunks);
-        bytes.put_u64(self.bytes);
-        bytes.put_u128(self.hash);
-        bytes.put_slice(&self.membership);
-        bytes.put_u32(crc32fast::hash(&bytes));
-        bytes.freeze()
+        ENVELOPE.wrap(|out| {
+            (self.group, self.position, self.chunks, self.bytes, self.hash).put(out);
+            out.extend_from_slice(&self.membership);
+        })
     }
 
     /// Reads what [`Manifest::encode`] returned.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, ManifestError> {
-        let crc_at = bytes.len().checked_sub(CRC_BYTES).ok_or(ManifestError::Damaged)?;
-        let crc = bytes.split_off(crc_at).get_u32();
-        if crc != crc32fast::hash(&bytes) || !bytes.starts_with(MAGIC) {
-            return Err(ManifestError::Damaged);
+    pub fn decode(bytes: Bytes) -> Result<Self, ManifestError> {
+        let damaged = |_why| ManifestError::Damaged;
+        let (version, mut body) = ENVELOPE.open(bytes).map_err(damaged)?;
+        if version != VERSION {
+            return Err(ManifestError::Version(version));
         }
-        bytes.advance(MAGIC.len());
-        match bytes.try_get_u16() {
-            Ok(VERSION) if BYTES_MIN - CRC_BYTES <= crc_at => Ok(Self::decode_fields(bytes)),
-            Ok(VERSION) | Err(_) => Err(ManifestError::Damaged),
-            Ok(version) => Err(ManifestError::Version(version)),
-        }
-    }
-
-    /// Reads what follows the version: the fixed fields, which are there, and the membership.
-    fn decode_fields(mut bytes: Bytes) -> Self {
-        let group = GroupId::from_bits(bytes.get_u64());
-        let term = Term { number: bytes.get_u64(), leader: ReplicaId(bytes.get_u64()) };
-        let position = LogPosition { term, index: bytes.get_u64() };
-        let (chunks, length) = (bytes.get_u64(), bytes.get_u64());
-        let hash = bytes.get_u128();
-        Self { group, position, membership: bytes, chunks, bytes: length, hash }
+        let (group, position, chunks, bytes, hash) = body.read().map_err(damaged)?;
+        Ok(Self { group, position, membership: body, chunks, bytes, hash })
     }
 }
 
@@ -178,14 +153,14 @@ pub fn verify(reader: &mut dyn SnapshotReader) -> Result<(), SnapshotError> {
 pub(super) fn seal_chunk(number: u64, chunk: &[u8]) -> Vec<u8> {
     assert!(chunk.len() <= CHUNK_BYTES, "a chunk of {} bytes", chunk.len());
     let mut sealed = Vec::with_capacity(SEAL_BYTES + chunk.len());
-    sealed.put_u64(xxh3_64_with_seed(chunk, number));
-    sealed.put_slice(chunk);
+    xxh3_64_with_seed(chunk, number).put(&mut sealed);
+    sealed.extend_from_slice(chunk);
     sealed
 }
 
 /// Returns the chunk that was sealed under this number.
 pub(super) fn open_chunk(number: u64, mut sealed: Bytes) -> Result<Bytes, ReadFailure> {
-    let hash = sealed.try_get_u64();
+    let hash = sealed.read();
     if hash != Ok(xxh3_64_with_seed(&sealed, number)) || CHUNK_BYTES < sealed.len() {
         return Err(ReadFailure::Damaged(format!("chunk {number} does not match its hash")));
     }

@@ -12,7 +12,7 @@
 //!   value     of a string its bytes; of a collection items u64 | item ...
 //!
 //!   slots, option, key: as in entries; type: see [`Form`]; item: see [`Collection::put_item`]
-//!   meta: the cluster's map; integers big-endian
+//!   meta: the cluster's map
 //! ```
 //!
 //! Version 4 is written where something needs it: a map that says which release every node runs, or a
@@ -30,26 +30,22 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::State;
 use super::meta::Meta;
-use crate::command::codec::DecodeError;
-use crate::command::codec::fields::{
-    get_key, get_option, get_slots, get_value, put_key_bytes, put_option, put_slots,
-    put_value_bytes,
-};
+use crate::codec::{Decode, DecodeError, Encode, Format, SLOTS, Sink, Source, layout};
 use crate::command::eviction::Policy;
 use crate::data::collection::{Collection, Form, Kind};
 use crate::data::keyspace::Keyspace;
 use crate::data::keyspace::namespaces::Activity;
-use crate::data::keyspace::sketch::{PAGE_BYTES, Page, Sketch};
+use crate::data::keyspace::sketch::{Page, Sketch};
 use crate::data::keyspace::uses::Uses;
 use crate::data::stored::Stored;
 use crate::data::{sequence, tree};
 use crate::limits::CHUNK_BYTES;
-use crate::types::{Epoch, Key, LogTime, Release, Revision};
+use crate::types::{Key, LogTime, Release, Revision};
 
 /// The latest version.
 const CONTENT_VERSION: u8 = 7;
@@ -88,18 +84,15 @@ impl State {
         } else {
             CONTENT_VERSION_TYPED
         };
-        buffer.put_u8(version);
-        buffer.put_u64(self.now().0);
-        buffer.put_u64(self.applied().0);
-        buffer.put_u64(self.epoch.0);
-        put_slots(&mut buffer, &self.slots);
+        (version, self.now(), self.applied(), self.epoch).put(&mut buffer);
+        SLOTS.put(&self.slots.to_vec(), &mut buffer);
         self.meta.put(&mut buffer, version);
-        buffer.put_u64(self.keys());
+        self.keys().put(&mut buffer);
         if CONTENT_VERSION_EVICTING <= version {
             put_uses(&mut buffer, uses, version);
         }
         for Activity { evicted, uses } in self.namespaces().activity() {
-            buffer.put_u64(*evicted);
+            evicted.put(&mut buffer);
             put_uses(&mut buffer, uses, version);
         }
         Chunks {
@@ -155,25 +148,24 @@ impl<'a, U: Iterator<Item = Part<'a>>> Iterator for Chunks<'a, U> {
             }
             let Some(stored) = self.keys.next() else {
                 match self.uses.next() {
-                    Some(Part::Page(page)) => self.buffer.put_slice(page),
-                    Some(Part::Queued(key)) => put_key_bytes(&mut self.buffer, key),
+                    Some(Part::Page(page)) => self.buffer.extend_from_slice(page),
+                    Some(Part::Queued(key)) => self.buffer.bytes16(key),
                     None => break,
                 }
                 continue;
             };
-            self.buffer.put_u64(stored.revision().0);
-            put_option(&mut self.buffer, stored.deadline().map(|deadline| deadline.0));
-            put_key_bytes(&mut self.buffer, stored.key());
+            (stored.revision(), stored.deadline()).put(&mut self.buffer);
+            self.buffer.bytes16(stored.key());
             if CONTENT_VERSION_TYPED <= self.version {
                 let form = stored.collection().map(Collection::form);
                 form.unwrap_or(Form::of(Kind::String)).put(&mut self.buffer);
             }
             match stored {
-                Stored::Plain(plain) => put_value_bytes(&mut self.buffer, plain.value_bytes()),
+                Stored::Plain(plain) => self.buffer.bytes32(plain.value_bytes()),
                 Stored::Collected(collected) => {
                     let collection = collected.collection();
                     let items = collection.entries();
-                    self.buffer.put_u64(items.len() as u64);
+                    (items.len() as u64).put(&mut self.buffer);
                     self.items = Some((collection, items.iter()));
                 }
             }
@@ -219,12 +211,10 @@ impl Left {
         let sketches =
             [(&mut uses.counts, &mut self.count_pages), (&mut uses.ghosts, &mut self.ghost_pages)];
         if let Some((sketch, left)) = sketches.into_iter().find(|(_, left)| 0 < **left) {
-            let mut page = [0; PAGE_BYTES];
-            input.try_copy_to_slice(&mut page)?;
-            sketch.add_page(page);
+            sketch.add_page(input.read()?);
             *left -= 1;
         } else {
-            uses.small.push(get_key(input)?.as_bytes());
+            uses.small.push(Key::get(input)?.as_bytes());
             self.queued_keys -= 1;
         }
         Ok(())
@@ -250,7 +240,7 @@ struct Head {
 }
 
 /// Why a content stream is not that of a state. Another snapshot may serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// Its bytes are malformed.
     #[error("the content cannot be read: {0}")]
@@ -329,18 +319,18 @@ impl Loader {
                 left.take(uses, &mut input)?;
             }
             (None, Some(left)) => {
-                let head = get_head(&mut input)?;
+                let head = Head::get(&mut input)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
                 let string = Form::of(Kind::String);
                 let form = if is_typed { Form::get(&mut input)? } else { string };
                 match Collection::new(form.kind) {
                     None => {
-                        let value = get_value(&mut input)?;
+                        let value = input.read()?;
                         let Head { revision, deadline, key } = head;
                         self.state.load(Stored::new(&key, &value, revision, deadline))?;
                     }
                     Some(collection) => {
-                        let left = input.try_get_u64().map_err(DecodeError::from)?;
+                        let left = input.read()?;
                         // A lease has none.
                         if left == 0 && head.deadline.is_none() {
                             return Err(DecodeError::OutOfBounds { what: "collection" }.into());
@@ -379,22 +369,26 @@ impl State {
 
 /// Takes the header off the front of `input`: the version, the state without its keys, and their number.
 fn get_header(input: &mut &[u8]) -> Result<(u8, State, u64), DecodeError> {
-    let version = input.try_get_u8()?;
+    let version = input.read()?;
     if !(CONTENT_VERSION_MAPLESS..=CONTENT_VERSION).contains(&version) {
-        return Err(DecodeError::UnknownVersion { found: version, known: CONTENT_VERSION });
+        return Err(DecodeError::UnknownVersion {
+            what: "a snapshot",
+            found: version,
+            known: CONTENT_VERSION,
+        });
     }
-    let now = LogTime(input.try_get_u64()?);
+    let now = input.read()?;
     let mut state = State {
-        keyspace: Keyspace::new(now, Revision(input.try_get_u64()?)),
-        epoch: Epoch(input.try_get_u64()?),
-        slots: get_slots(input)?.into(),
+        keyspace: Keyspace::new(now, input.read()?),
+        epoch: input.read()?,
+        slots: SLOTS.get(input)?.into(),
         ..State::default()
     };
     if version != CONTENT_VERSION_MAPLESS {
         state.meta = Meta::get(input, version)?.into();
         state.keyspace.set_namespaces(Arc::clone(state.meta.namespaces()));
     }
-    Ok((version, state, input.try_get_u64()?))
+    Ok((version, state, input.read()?))
 }
 
 /// Appends the header of the uses.
@@ -402,20 +396,18 @@ fn put_uses(out: &mut BytesMut, uses: &Uses, version: u8) {
     put_sketch(out, &uses.counts);
     if CONTENT_VERSION_SETTINGS < version {
         put_sketch(out, &uses.ghosts);
-        out.put_u64(uses.small.len() as u64);
+        (uses.small.len() as u64).put(out);
     }
 }
 
 fn put_sketch(out: &mut BytesMut, sketch: &Sketch) {
-    let (next, ticks) = sketch.aging();
-    out.put_u32(next);
-    out.put_u64(ticks);
-    out.put_u32(u32::try_from(sketch.pages().len()).expect("memory holds fewer"));
+    sketch.aging().put(out);
+    out.len32(sketch.pages().len());
 }
 
 /// Takes the header of a namespace off the front of `input`.
 fn get_activity(input: &mut &[u8], version: u8) -> Result<(Activity, Left), DecodeError> {
-    let evicted = input.try_get_u64()?;
+    let evicted = input.read()?;
     let (uses, left) = get_uses(input, version)?;
     Ok((Activity { evicted, uses }, left))
 }
@@ -426,15 +418,14 @@ fn get_uses(input: &mut &[u8], version: u8) -> Result<(Uses, Left), DecodeError>
     (uses.counts, left.count_pages) = get_sketch(input)?;
     if CONTENT_VERSION_SETTINGS < version {
         (uses.ghosts, left.ghost_pages) = get_sketch(input)?;
-        left.queued_keys = input.try_get_u64()?;
+        left.queued_keys = input.read()?;
     }
     Ok((uses, left))
 }
 
 /// Takes the header of a sketch off the front of `input`, and returns how many pages come.
 fn get_sketch(input: &mut &[u8]) -> Result<(Sketch, u32), DecodeError> {
-    let (next, ticks) = (input.try_get_u32()?, input.try_get_u64()?);
-    let pages = input.try_get_u32()?;
+    let (next, ticks, pages): (u32, u64, u32) = input.read()?;
     // None, or as many as a hash has places for.
     let is_right = pages == 0 || pages.is_power_of_two() && pages <= 1 << 19;
     if is_right && next < pages.max(1) {
@@ -444,9 +435,4 @@ fn get_sketch(input: &mut &[u8]) -> Result<(Sketch, u32), DecodeError> {
     }
 }
 
-/// Takes what comes before a value off the front of `input`, as a copy.
-fn get_head(input: &mut &[u8]) -> Result<Head, DecodeError> {
-    let revision = Revision(input.try_get_u64()?);
-    let deadline = get_option(input)?.map(LogTime);
-    Ok(Head { revision, deadline, key: get_key(input)? })
-}
+layout!(struct Head { revision, deadline, key });

@@ -11,10 +11,9 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::wire::Malformed;
+use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use crate::limits::BOOTS_KEPT_MAX;
 use crate::types::{Boot, DirectoryId};
 
@@ -86,35 +85,30 @@ impl Boots {
             Some(_) => Found::Other,
         }
     }
+}
 
-    /// Writes `base u128 | first boot u64 | count u16 | nonce u64 ...`.
-    pub fn put(&self, buffer: &mut BytesMut) {
-        buffer.put_u128(self.base);
-        buffer.put_u64(self.kept[0].boot.0);
-        buffer.put_u16(u16::try_from(self.kept.len()).expect("the bound fits into 16 bits"));
-        for start in &self.kept {
-            buffer.put_u64(start.nonce);
-        }
-    }
-
-    /// Reads what [`Boots::put`] wrote.
-    pub fn get(bytes: &mut Bytes) -> Result<Self, Malformed> {
-        let base = bytes.try_get_u128()?;
-        let first = bytes.try_get_u64()?;
-        let count = u64::from(bytes.try_get_u16()?);
-        if count == 0 || (BOOTS_KEPT_MAX as u64) < count || first == 0 {
-            return Err(Malformed(format!("a list of {count} starts from {first}")));
-        }
-        if first.checked_add(count).is_none() {
-            return Err(Malformed::new("starts past the last number"));
-        }
-        let mut kept = VecDeque::new();
-        for boot in first..first + count {
-            kept.push_back(Start { boot: Boot(boot), nonce: bytes.try_get_u64()? });
-        }
-        Ok(Self { base, kept })
+impl Encode for Boots {
+    fn put(&self, out: &mut impl Sink) {
+        (self.base, self.kept[0].boot).put(out);
+        out.list16(self.kept.iter().map(|start| start.nonce));
     }
 }
+
+impl Decode for Boots {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let (base, first, count): (u128, u64, u16) = input.read()?;
+        let count = u64::from(count);
+        if count == 0 || (BOOTS_KEPT_MAX as u64) < count || first == 0 {
+            return Err(DecodeError::invalid(format!("a list of {count} starts from {first}")));
+        }
+        let end =
+            first.checked_add(count).ok_or(DecodeError::OutOfBounds { what: "boot number" })?;
+        let kept = (first..end).map(|boot| Ok(Start { boot: Boot(boot), nonce: input.read()? }));
+        Ok(Self { base, kept: kept.collect::<Result<_, _>>()? })
+    }
+}
+
+layout!(struct Start { boot, nonce });
 
 fn link(hash: u128, start: Start) -> u128 {
     let mut bytes = [0; 32];

@@ -1,9 +1,8 @@
 //! What is said while a cluster is founded, between nodes that belong to none yet (D8).
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::wire::{Malformed, end, put_text, take_text};
-use crate::limits;
+use crate::codec::{Decode, DecodeError, Encode, NODES, TruncatedText, layout};
 use crate::net::Address;
 use crate::types::{ClusterId, NodeId};
 
@@ -57,103 +56,44 @@ impl Claim {
 
     /// Returns the bytes.
     pub fn encode(&self) -> Bytes {
-        let mut body = BytesMut::new();
-        body.put_u8(VERSION);
-        self.put(&mut body);
-        body.freeze()
+        (VERSION, self).to_bytes()
     }
 
     /// Reads what [`Claim::encode`] returned.
-    pub fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        version(&mut body)?;
-        let claim = Self::get(&mut body)?;
-        end(&body)?;
-        Ok(claim)
-    }
-
-    /// Writes all but the version, for messages and files that have one of their own.
-    pub fn put(&self, buffer: &mut BytesMut) {
-        buffer.put_u128(self.cluster.0);
-        buffer.put_u32(self.node.0);
-        buffer.put_u16(u16::try_from(self.nodes.len()).expect("a cluster has few nodes"));
-        for (node, address) in &self.nodes {
-            buffer.put_u32(node.0);
-            put_text(buffer, &address.0);
-        }
-        buffer.put_u32(self.shards);
-        buffer.put_u32(self.replicas);
-    }
-
-    /// Reads what [`Claim::put`] wrote.
-    pub fn get(bytes: &mut Bytes) -> Result<Self, Malformed> {
-        let (cluster, node) = (ClusterId(bytes.try_get_u128()?), NodeId(bytes.try_get_u32()?));
-        let count = usize::from(bytes.try_get_u16()?);
-        if limits::NODES_MAX < count {
-            return Err(Malformed(format!("a cluster of {count} nodes")));
-        }
-        let mut nodes = Vec::with_capacity(count);
-        for _ in 0..count {
-            nodes.push((NodeId(bytes.try_get_u32()?), Address(take_text(bytes)?)));
-        }
-        let (shards, replicas) = (bytes.try_get_u32()?, bytes.try_get_u32()?);
-        Ok(Self { cluster, node, nodes, shards, replicas })
+    pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
+        Self::from_versioned(body, VERSION, "a claim")
     }
 }
 
 impl Release {
     /// Returns the bytes.
     pub fn encode(self) -> Bytes {
-        let mut body = BytesMut::new();
-        body.put_u8(VERSION);
-        body.put_u128(self.cluster.0);
-        body.freeze()
+        (VERSION, self).to_bytes()
     }
 
     /// Reads what [`Release::encode`] returned.
-    pub fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        version(&mut body)?;
-        let cluster = ClusterId(body.try_get_u128()?);
-        end(&body)?;
-        Ok(Self { cluster })
+    pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
+        Self::from_versioned(body, VERSION, "the release of a claim")
     }
 }
 
 impl Verdict {
     /// Returns the bytes.
     pub fn encode(&self) -> Bytes {
-        let mut body = BytesMut::new();
-        body.put_u8(VERSION);
-        match self {
-            Self::Done => body.put_u8(0),
-            Self::Refused(why) => {
-                body.put_u8(1);
-                put_text(&mut body, why);
-            }
-            Self::Taken(why) => {
-                body.put_u8(2);
-                put_text(&mut body, why);
-            }
-        }
-        body.freeze()
+        (VERSION, self).to_bytes()
     }
 
     /// Reads what [`Verdict::encode`] returned.
-    pub fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        version(&mut body)?;
-        let verdict = match body.try_get_u8()? {
-            0 => Self::Done,
-            1 => Self::Refused(take_text(&mut body)?),
-            2 => Self::Taken(take_text(&mut body)?),
-            other => return Err(Malformed(format!("a verdict of {other}"))),
-        };
-        end(&body)?;
-        Ok(verdict)
+    pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
+        Self::from_versioned(body, VERSION, "a bootstrap verdict")
     }
 }
 
-fn version(body: &mut Bytes) -> Result<(), Malformed> {
-    match body.try_get_u8()? {
-        VERSION => Ok(()),
-        other => Err(Malformed(format!("a bootstrap message of version {other}"))),
-    }
-}
+layout!(struct Claim { cluster, node, nodes: NODES, shards, replicas });
+layout!(struct Address { 0: TruncatedText });
+layout!(struct Release { cluster });
+layout!(enum Verdict, "bootstrap verdict" {
+    0 => Done,
+    1 => Refused(why: TruncatedText),
+    2 => Taken(why: TruncatedText),
+});

@@ -16,7 +16,7 @@ use super::handshake::{Member, Purpose, Unread};
 use super::link::{Link, Waiting};
 use super::peer::{Known, Newest};
 use super::refusal::{Code, Refusal};
-use super::wire::Malformed;
+use crate::codec::DecodeError;
 use crate::limits;
 use crate::net::Address;
 use crate::runtime::{self, watch};
@@ -67,8 +67,8 @@ impl From<io::Error> for End {
     }
 }
 
-impl From<Malformed> for End {
-    fn from(malformed: Malformed) -> Self {
+impl From<DecodeError> for End {
+    fn from(malformed: DecodeError) -> Self {
         Self::Closing(malformed.into())
     }
 }

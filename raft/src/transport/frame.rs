@@ -22,10 +22,10 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::wire::{Malformed, end, put_text, take_text};
+use crate::codec::{Decode, DecodeError, Encode, Sink, TruncatedText, layout};
 use crate::limits;
 use crate::types::GroupId;
 
@@ -185,25 +185,20 @@ impl Refused {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let mut body = BytesMut::new();
-        body.put_u8(self.reason as u8);
-        put_text(&mut body, &self.text);
-        body.freeze()
+        self.to_bytes()
     }
 
-    pub(super) fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        let tag = body.try_get_u8()?;
-        let reason = Reason::ALL.into_iter().find(|reason| *reason as u8 == tag);
-        let reason = reason.ok_or_else(|| Malformed(format!("a refusal of reason {tag}")))?;
-        let text = take_text(&mut body)?;
-        end(&body)?;
-        Ok(Self { reason, text })
+    pub(super) fn decode(body: Bytes) -> Result<Self, DecodeError> {
+        Self::from_bytes(body)
     }
 }
 
-impl From<Malformed> for Refused {
-    fn from(malformed: Malformed) -> Self {
-        Self::new(Reason::Malformed, malformed.to_string())
+layout!(struct Refused { reason, text: TruncatedText });
+layout!(enum Reason as u8, "refusal's reason", Self::ALL);
+
+impl From<DecodeError> for Refused {
+    fn from(malformed: DecodeError) -> Self {
+        Self::new(Reason::Malformed, format!("malformed bytes: {malformed}"))
     }
 }
 
@@ -225,10 +220,8 @@ impl Frame {
     /// Writes all but the body.
     pub(super) fn put_head(&self, buffer: &mut BytesMut) {
         assert!(self.len() <= limits::FRAME_BYTES_MAX, "frames are bounded where they are queued");
-        buffer.put_u32(u32::try_from(self.len() - 4).expect("a frame's bound fits into 32 bits"));
-        buffer.put_u8(self.kind);
-        buffer.put_u64(self.group.to_bits());
-        buffer.put_u64(self.correlation);
+        buffer.len32(self.len() - 4);
+        (self.kind, self.group, self.correlation).put(buffer);
     }
 }
 
@@ -263,19 +256,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Takes the next frame that has arrived whole.
-    pub(super) fn next(&mut self) -> Result<Option<Frame>, Malformed> {
+    pub(super) fn next(&mut self) -> Result<Option<Frame>, DecodeError> {
         let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
-        let mut head = &head[..];
-        let len = usize::try_from(head.get_u32()).unwrap_or(usize::MAX).saturating_add(4);
+        let (len, kind, group, correlation): (u32, _, _, _) = Decode::from_bytes(&head[..])?;
+        let len = (len as usize).saturating_add(4);
         if !(HEAD_BYTES..=limits::FRAME_BYTES_MAX).contains(&len) {
-            return Err(Malformed(format!("a frame of {len} bytes")));
+            return Err(DecodeError::Invalid(format!("a frame of {len} bytes")));
         }
         if self.buffer.len() < len {
             self.buffer.reserve(len - self.buffer.len());
             return Ok(None);
         }
-        let (kind, group) = (head.get_u8(), GroupId::from_bits(head.get_u64()));
-        let correlation = head.get_u64();
         self.buffer.advance(HEAD_BYTES);
         Ok(Some(Frame { kind, group, correlation, body: self.take_body(len - HEAD_BYTES) }))
     }
@@ -312,7 +303,7 @@ impl Outgoing {
         self.is_unflushed = true;
         frame.put_head(&mut self.tail);
         if frame.body.len() <= JOINED_BYTES_MAX.saturating_sub(self.tail.len()) {
-            self.tail.put_slice(&frame.body);
+            self.tail.extend_from_slice(&frame.body);
         } else {
             self.chunks.extend([self.tail.split().freeze(), frame.body]);
         }

@@ -13,7 +13,7 @@
 //! last three say neither purpose nor place. `purpose` is 1 for requests, 2 for snapshots and 3
 //! for bootstrap. A cluster or node of 0 means none, a `to` of 0 whoever listens there. The rest
 //! of a hello is `directory u128 | boots | recovered u64 | synced u64 | lease ms u32 | peer text |
-//! http text | zone text | build text` ([`super::boots`], [`super::wire`]), that of a refusal is
+//! http text | zone text | build text` ([`super::boots`], [`crate::codec`]), that of a refusal is
 //! [`super::refusal`]'s, that of a challenge is a nonce of 32 bytes, that of a proof a nonce and a MAC
 //! of 32, that of a seal a MAC.
 //!
@@ -26,14 +26,14 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::boots::{Boots, Start};
 use super::dialled::End;
 use super::refusal::{Code, Refusal};
-use super::token::{self, MAC_BYTES, Token, Transcript, array};
-use super::wire::{Malformed, end, put_text, take_text};
+use super::token::{self, MAC_BYTES, Token, Transcript};
+use crate::codec::{Decode, DecodeError, Encode, Format, MILLIS32, Source, TruncatedText};
 use crate::limits;
 use crate::net::{Address, Net, Nonce, Stream};
 use crate::types::{ClusterId, DirectoryId, NodeId, Sequence};
@@ -153,8 +153,8 @@ impl From<io::Error> for Unread {
     }
 }
 
-impl From<Malformed> for Unread {
-    fn from(malformed: Malformed) -> Self {
+impl From<DecodeError> for Unread {
+    fn from(malformed: DecodeError) -> Self {
         Self::Refused(malformed.into())
     }
 }
@@ -179,64 +179,42 @@ impl Message {
                 (HELLO, hello.purpose as u8, hello.presented.member, hello.to)
             }
             Self::Refusal(refusing) => {
-                rest.put_slice(&refusing.refusal.encode());
+                refusing.refusal.put(&mut rest);
                 (REFUSAL, 0, refusing.member, None)
             }
             Self::Challenge(nonce) => {
-                rest.put_slice(nonce);
+                nonce.put(&mut rest);
                 (CHALLENGE, 0, None, None)
             }
             Self::Proof { nonce, mac } => {
-                rest.put_slice(nonce);
-                rest.put_slice(mac);
+                (nonce, mac).put(&mut rest);
                 (PROOF, 0, None, None)
             }
             Self::Seal(mac) => {
-                rest.put_slice(mac);
+                mac.put(&mut rest);
                 (SEAL, 0, None, None)
             }
         };
-        let mut bytes = BytesMut::with_capacity(HEAD_BYTES + rest.len());
-        bytes.put_slice(&MAGIC);
-        bytes.put_u16(VERSION);
-        bytes.put_u8(what);
-        bytes.put_u8(purpose);
-        bytes.put_u128(member.map_or(0, |member| member.cluster.0));
-        bytes.put_u32(member.map_or(0, |member| member.node.0));
-        bytes.put_u32(to.map_or(0, |node| node.0));
-        bytes.put_u32(u32::try_from(rest.len()).expect("bounded by its fields"));
-        bytes.put_slice(&rest);
-        bytes.freeze()
+        let member = member.map(|member| (member.cluster, member.node)).unwrap_or_default();
+        ((MAGIC, VERSION, what, purpose), member, to.unwrap_or_default(), rest.freeze()).to_bytes()
     }
 }
 
 impl PeerInfo {
     /// Writes all but the member, which is in the head.
     fn put(&self, rest: &mut BytesMut) {
-        rest.put_u128(self.directory.0);
-        self.boots.put(rest);
-        rest.put_u64(self.recovered.0);
-        rest.put_u64(self.synced.0);
-        rest.put_u32(u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX));
-        put_text(rest, &self.peer.0);
-        put_text(rest, &self.http);
-        put_text(rest, &self.zone);
-        put_text(rest, &self.build);
+        (self.directory, &self.boots, self.recovered, self.synced).put(rest);
+        MILLIS32.put(&self.lease, rest);
+        for text in [&self.peer.0, &self.http, &self.zone, &self.build] {
+            TruncatedText.put(text, rest);
+        }
     }
 
-    fn get(member: Option<Member>, rest: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            member,
-            directory: DirectoryId(rest.try_get_u128()?),
-            boots: Boots::get(rest)?,
-            recovered: Sequence(rest.try_get_u64()?),
-            synced: Sequence(rest.try_get_u64()?),
-            lease: Duration::from_millis(rest.try_get_u32()?.into()),
-            peer: Address(take_text(rest)?),
-            http: take_text(rest)?,
-            zone: take_text(rest)?,
-            build: take_text(rest)?,
-        })
+    fn get(member: Option<Member>, rest: &mut Bytes) -> Result<Self, DecodeError> {
+        let (directory, boots, recovered, synced) = rest.read()?;
+        let lease = MILLIS32.get(rest)?;
+        let (peer, http, zone, build) = rest.read()?;
+        Ok(Self { member, directory, boots, recovered, synced, lease, peer, http, zone, build })
     }
 }
 
@@ -266,16 +244,14 @@ impl Head {
                 "this is a port for steadfast peers; clients use the HTTP port",
             ));
         }
-        head.advance(8);
-        let version = head.get_u16();
-        let (what, purpose) = (head.get_u8(), head.get_u8());
+        let (_magic, version, what, purpose): ([u8; 8], _, _, _) = Decode::get(&mut head)?;
         if version != VERSION && what != REFUSAL {
             return Err(other_version(version));
         }
-        let (cluster, node, to) = (head.get_u128(), head.get_u32(), head.get_u32());
+        let (cluster, node, to, rest_bytes): (u128, u32, u32, u32) = Decode::get(&mut head)?;
         let known = cluster != 0 && node != 0;
         let member = Member { cluster: ClusterId(cluster), node: NodeId(node) };
-        let rest_bytes = usize::try_from(head.get_u32()).unwrap_or(usize::MAX);
+        let rest_bytes = rest_bytes as usize;
         if limits::HANDSHAKE_BYTES_MAX < rest_bytes {
             let text = format!("a handshake of {rest_bytes} bytes");
             return Err(Refusal::new(Code::Garbage, text));
@@ -284,17 +260,21 @@ impl Head {
         Ok(Self { version, what, purpose, member, to: (to != 0).then_some(NodeId(to)), rest_bytes })
     }
 
-    fn message(self, mut rest: Bytes) -> Result<Message, Malformed> {
+    fn message(self, mut rest: Bytes) -> Result<Message, DecodeError> {
         match self.what {
             HELLO => {
                 let purpose = match self.purpose {
                     1 => Purpose::Requests,
                     2 => Purpose::Snapshot,
                     3 => Purpose::Bootstrap,
-                    other => return Err(Malformed(format!("a connection for purpose {other}"))),
+                    other => {
+                        return Err(DecodeError::Invalid(format!(
+                            "a connection for purpose {other}"
+                        )));
+                    }
                 };
                 let presented = PeerInfo::get(self.member, &mut rest)?;
-                end(&rest)?;
+                rest.end()?;
                 Ok(Message::Hello(Hello { purpose, to: self.to, presented }))
             }
             REFUSAL => {
@@ -307,14 +287,14 @@ impl Head {
             }
             CHALLENGE | PROOF | SEAL => {
                 let message = match self.what {
-                    CHALLENGE => Message::Challenge(array(&mut rest)?),
-                    PROOF => Message::Proof { nonce: array(&mut rest)?, mac: array(&mut rest)? },
-                    _seal => Message::Seal(array(&mut rest)?),
+                    CHALLENGE => Message::Challenge(rest.read()?),
+                    PROOF => Message::Proof { nonce: rest.read()?, mac: rest.read()? },
+                    _seal => Message::Seal(rest.read()?),
                 };
-                end(&rest)?;
+                rest.end()?;
                 Ok(message)
             }
-            other => Err(Malformed(format!("a handshake message of kind {other}"))),
+            other => Err(DecodeError::Invalid(format!("a handshake message of kind {other}"))),
         }
     }
 }
@@ -449,7 +429,7 @@ impl Talk<'_> {
 }
 
 fn out_of_turn(message: &Message) -> End {
-    Malformed::new(format!("a handshake out of turn: {}", message.name())).into()
+    DecodeError::invalid(format!("a handshake out of turn: {}", message.name())).into()
 }
 
 /// Judges a caller's hello by its place: cluster, ids and purpose. `known` says whether the node

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
 use super::frame::{ANSWER, BODY_BYTES_MAX, Frame, Kind, Outgoing, REFUSED, Refused};
-use super::wire::Malformed;
+use crate::codec::DecodeError;
 use crate::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
 use crate::types::{GroupId, NodeId};
 
@@ -181,14 +181,14 @@ impl Link {
     }
 
     /// Hands an answer to whoever waits for it.
-    pub(super) fn answer(&self, frame: Frame) -> Result<(), Malformed> {
+    pub(super) fn answer(&self, frame: Frame) -> Result<(), DecodeError> {
         let answer = match frame.kind {
             ANSWER => Ok(frame.body),
             REFUSED => Err(Refused::decode(frame.body)?),
-            other => return Err(Malformed(format!("an answer of kind {other}"))),
+            other => return Err(DecodeError::Invalid(format!("an answer of kind {other}"))),
         };
         let sender = self.state().unanswered.remove(&frame.correlation);
-        let sender = sender.ok_or_else(|| Malformed::new("an answer to nothing"))?;
+        let sender = sender.ok_or_else(|| DecodeError::invalid("an answer to nothing"))?;
         // Nobody waits any more where the deadline has passed.
         drop(sender.send(answer));
         Ok(())

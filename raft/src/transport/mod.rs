@@ -61,7 +61,6 @@ pub mod link;
 pub mod peer;
 pub mod refusal;
 pub mod token;
-pub mod wire;
 
 mod accepted;
 mod connect;

@@ -3,9 +3,9 @@
 //! On the wire: `code u8 | text`. A code that this version does not know is read as
 //! [`Code::Other`], so that a newer node can still say its sentence.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::wire::{Malformed, put_text, take_text};
+use crate::codec::{DecodeError, Encode, Source, TruncatedText, Via, layout};
 use crate::types::NodeId;
 
 /// Why an end does not talk to the other.
@@ -103,21 +103,25 @@ impl Refusal {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let mut body = BytesMut::new();
-        body.put_u8(self.code as u8);
-        put_text(&mut body, &self.text);
-        body.freeze()
+        self.to_bytes()
     }
 
-    pub(super) fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        let tag = body.try_get_u8()?;
-        let code = Code::ALL.into_iter().find(|code| *code as u8 == tag).unwrap_or(Code::Other);
-        Ok(Self { code, text: take_text(&mut body)? })
+    /// Reads one. Bytes after it are ignored: a newer version may add fields.
+    pub(super) fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
+        body.read()
     }
 }
 
-impl From<Malformed> for Refusal {
-    fn from(malformed: Malformed) -> Self {
-        Self::new(Code::Garbage, malformed.to_string())
+/// A code that is unknown here is read as [`Code::Other`].
+const CODE: Via<Code, u8> = Via(
+    |code| *code as u8,
+    |tag| Ok(Code::ALL.into_iter().find(|code| *code as u8 == tag).unwrap_or(Code::Other)),
+);
+
+layout! { struct Refusal { code: CODE, text: TruncatedText } }
+
+impl From<DecodeError> for Refusal {
+    fn from(malformed: DecodeError) -> Self {
+        Self::new(Code::Garbage, format!("malformed bytes: {malformed}"))
     }
 }

@@ -21,7 +21,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
@@ -138,10 +137,4 @@ impl Transcript {
         };
         self.0.clone().chain_update(nonce).chain_update(label)
     }
-}
-
-/// Takes exactly as many bytes as an array has.
-pub(super) fn array<const N: usize>(bytes: &mut Bytes) -> Result<[u8; N], super::wire::Malformed> {
-    let taken = super::wire::take(bytes, N)?;
-    Ok(taken[..].try_into().expect("as many were taken"))
 }

@@ -16,8 +16,8 @@
 
 use crc32fast::Hasher;
 
-use super::codec::{Reader, put_u32, put_u64};
 use super::record::Record;
+use crate::codec::{Encode, LittleEndian, Source, layout};
 use crate::types::{Boot, DirectoryId, Sequence};
 
 /// The unit of lengths on disk, and the grid on which recovery looks for headers.
@@ -90,6 +90,12 @@ pub(super) struct Header {
     pub(super) payload_crc: u32,
 }
 
+layout!(struct SegmentId { 0 });
+layout!(struct Secret { 0 });
+layout!(struct Header {
+    directory, segment, offset, boot, sequence, synced, first, blocks, len, payload_crc,
+});
+
 impl Header {
     /// Returns its length on disk in bytes, padding included.
     pub(super) fn span(&self) -> u64 {
@@ -98,40 +104,19 @@ impl Header {
 
     fn encode(&self, secret: Secret) -> [u8; HEADER_BYTES] {
         let mut out = Vec::with_capacity(HEADER_BYTES);
-        out.extend_from_slice(&MAGIC);
-        out.push(VERSION);
-        out.extend_from_slice(&self.directory.0.to_le_bytes());
-        for word in [self.segment.0, self.offset, self.boot.0, self.sequence.0, self.synced.0] {
-            put_u64(&mut out, word);
-        }
-        put_u64(&mut out, self.first.0);
-        put_u32(&mut out, self.blocks);
-        put_u32(&mut out, self.len);
-        put_u32(&mut out, self.payload_crc);
-        let crc = secret.crc(&out);
-        put_u32(&mut out, crc);
+        (MAGIC, VERSION, self).put(&mut LittleEndian(&mut out));
+        secret.crc(&out).put(&mut LittleEndian(&mut out));
         out.try_into().expect("the fields add up to the header")
     }
 
     /// Reads the header that begins `bytes`, whose checksum is not yet verified. `None` if these
     /// bytes are no header of this version.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
-        let mut input = Reader { rest: bytes.get(..HEADER_BYTES)? };
-        if input.take(MAGIC.len())? != MAGIC || input.u8()? != VERSION {
+        let mut input = LittleEndian(bytes.get(..HEADER_BYTES)?);
+        if input.read() != Ok((MAGIC, VERSION)) {
             return None;
         }
-        Some(Self {
-            directory: DirectoryId(u128::from_le_bytes(input.array()?)),
-            segment: SegmentId(input.u64()?),
-            offset: input.u64()?,
-            boot: Boot(input.u64()?),
-            sequence: Sequence(input.u64()?),
-            synced: Sequence(input.u64()?),
-            first: SegmentId(input.u64()?),
-            blocks: input.u32()?,
-            len: input.u32()?,
-            payload_crc: input.u32()?,
-        })
+        input.read().ok()
     }
 
     /// Returns whether the header that begins `bytes` was written under `secret`.
@@ -151,8 +136,7 @@ impl Header {
 
 /// Returns the secret that the head which begins `bytes` carries in clear.
 pub(super) fn head_secret(bytes: &[u8]) -> Option<Secret> {
-    let clear = bytes.get(HEADER_BYTES..HEADER_BYTES + SECRET_BYTES)?;
-    Some(Secret(clear.try_into().expect("the slice has the secret's length")))
+    bytes.get(HEADER_BYTES..)?.read().ok()
 }
 
 /// The one buffer that batches are composed in. Payloads are copied once, into it.
@@ -171,8 +155,7 @@ impl BatchBuffer {
     /// Begins a head.
     pub(super) fn begin_head(&mut self, secret: Secret, segment_bytes: u64) {
         self.begin();
-        self.bytes.extend_from_slice(&secret.0);
-        put_u64(&mut self.bytes, segment_bytes);
+        (secret, segment_bytes).put(&mut LittleEndian(&mut self.bytes));
     }
 
     /// Adds a record.

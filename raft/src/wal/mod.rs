@@ -14,7 +14,7 @@
 //!
 //! So Raft finds in memory what it applies and replicates. What it wants later, for a follower that was
 //! away or after a start, comes from the disk, beside the threads that serve requests (`archive.rs`). The log
-//! may thus grow with the data, and snapshots are as rare as that makes them (`pressure.rs`).
+//! may thus grow with the data, and snapshots are as rare as that makes them (`space.rs`).
 //!
 //! # Segments
 //!
@@ -51,7 +51,6 @@
 
 mod archive;
 mod batch;
-mod codec;
 mod group;
 mod group_cache;
 mod index;

@@ -22,11 +22,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::LogEntry;
 use super::batch::Secret;
-use super::codec::{
-    Reader, put_entries, put_option, put_position, put_state, put_tag, put_u64, put_vote,
-};
+use super::{LogEntry, Payload};
+use crate::codec::{Decode, DecodeError, Encode, LittleEndian, Sink, Source, layout};
 use crate::types::{GroupId, LogPosition, Vote};
 
 /// What the log holds of a group besides its entries.
@@ -74,6 +72,9 @@ pub(super) enum Record {
     /// The next segment has this secret. The last record of a segment.
     Close(Secret),
 }
+
+const APPEND: u8 = 2;
+const REPLACE: u8 = 8;
 
 /// Fixed bytes of an append or replace record.
 const ENTRIES_BYTES: usize = 1 + 8 + 8 + 4;
@@ -123,85 +124,100 @@ impl Record {
 
     /// Appends its bytes to `out`.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        let out = &mut LittleEndian(out);
         match self {
-            Self::State(group, state) => {
-                put_tag(out, 1, *group);
-                put_state(out, state);
-            }
+            Self::State(group, state) => (1_u8, group, state).put(out),
             Self::Append(group, entries) => {
-                put_tag(out, 2, *group);
-                put_entries(out, entries.first().map_or(0, |entry| entry.position.index), entries);
+                (APPEND, group, entries.first().map_or(0, |entry| entry.position.index)).put(out);
+                out.list32(entries.iter());
             }
-            Self::Truncate(group, after) => {
-                put_tag(out, 3, *group);
-                put_option(out, after.as_ref(), |out, after| put_u64(out, *after));
-            }
-            Self::Purge(group, purged) => {
-                put_tag(out, 4, *group);
-                put_option(out, purged.as_ref(), put_position);
-            }
-            Self::Floor(group, floor) => {
-                put_tag(out, 5, *group);
-                put_position(out, floor);
-            }
-            Self::Vote(group, vote) => {
-                put_tag(out, 6, *group);
-                put_vote(out, vote);
-            }
-            Self::Committed(group, committed) => {
-                put_tag(out, 7, *group);
-                put_option(out, committed.as_ref(), put_position);
-            }
+            Self::Truncate(group, after) => (3_u8, group, after).put(out),
+            Self::Purge(group, purged) => (4_u8, group, purged).put(out),
+            Self::Floor(group, floor) => (5_u8, group, floor).put(out),
+            Self::Vote(group, vote) => (6_u8, group, vote).put(out),
+            Self::Committed(group, committed) => (7_u8, group, committed).put(out),
             Self::Replace(group, from, entries) => {
-                put_tag(out, 8, *group);
-                put_entries(out, *from, entries);
+                (REPLACE, group, from).put(out);
+                out.list32(entries.iter());
             }
-            Self::Reset(group, purged) => {
-                put_tag(out, 9, *group);
-                put_position(out, purged);
-            }
-            Self::Drop(group) => put_tag(out, 10, *group),
-            Self::Close(secret) => {
-                out.push(11);
-                out.extend_from_slice(&secret.0);
-            }
+            Self::Reset(group, purged) => (9_u8, group, purged).put(out),
+            Self::Drop(group) => (10_u8, group).put(out),
+            Self::Close(secret) => (11_u8, secret).put(out),
         }
     }
+}
 
-    /// Reads the next record of a payload, which is `whole`. `None` if the bytes are none that this
-    /// version writes.
-    fn decode(input: &mut Reader<'_>, whole: &Bytes) -> Option<Self> {
-        let tag = input.u8()?;
-        if tag == 11 {
-            return Some(Self::Close(Secret(input.array()?)));
-        }
-        let group = GroupId::from_bits(input.u64()?);
-        Some(match tag {
-            1 => Self::State(group, input.state()?),
-            2 => Self::Append(group, input.entries(whole)?.1.into()),
-            3 => Self::Truncate(group, input.option(Reader::u64)?),
-            4 => Self::Purge(group, input.option(Reader::position)?),
-            5 => Self::Floor(group, input.position()?),
-            6 => Self::Vote(group, input.vote()?),
-            7 => Self::Committed(group, input.option(Reader::position)?),
-            8 => {
-                let (from, entries) = input.entries(whole)?;
-                Self::Replace(group, from, entries.into())
+impl Decode for Record {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        Ok(match input.read()? {
+            1 => Self::State(input.read()?, input.read()?),
+            APPEND => Self::Append(input.read()?, get_entries(input)?.1),
+            3 => Self::Truncate(input.read()?, input.read()?),
+            4 => Self::Purge(input.read()?, input.read()?),
+            5 => Self::Floor(input.read()?, input.read()?),
+            6 => Self::Vote(input.read()?, input.read()?),
+            7 => Self::Committed(input.read()?, input.read()?),
+            REPLACE => {
+                let (group, (from, entries)) = (input.read()?, get_entries(input)?);
+                Self::Replace(group, from, entries)
             }
-            9 => Self::Reset(group, input.position()?),
-            10 => Self::Drop(group),
-            _ => return None,
+            9 => Self::Reset(input.read()?, input.read()?),
+            10 => Self::Drop(input.read()?),
+            11 => Self::Close(input.read()?),
+            tag => return Err(DecodeError::UnknownTag { what: "record", tag }),
         })
     }
+}
+
+layout!(struct State { vote, committed, purged, floor, start, next });
+
+/// Without its index, which follows from its place in the record.
+impl Encode for LogEntry {
+    fn put(&self, out: &mut impl Sink) {
+        let kind: u8 = match self.payload {
+            Payload::Blank => 0,
+            Payload::Normal(_) => 1,
+            Payload::Membership(_) => 2,
+        };
+        (self.position.term, kind).put(out);
+        out.bytes32(self.payload.bytes());
+    }
+}
+
+/// Reads the first index and the entries of an append or replace record.
+fn get_entries(input: &mut impl Source) -> Result<(u64, Arc<[LogEntry]>), DecodeError> {
+    let (from, count): (u64, u32) = input.read()?;
+    let entries = (0..u64::from(count)).map(|i| {
+        let (term, kind, bytes): (_, u8, Bytes) = input.read()?;
+        let payload = match kind {
+            0 if bytes.is_empty() => Payload::Blank,
+            1 => Payload::Normal(bytes),
+            2 => Payload::Membership(bytes),
+            tag => return Err(DecodeError::UnknownTag { what: "payload", tag }),
+        };
+        Ok(LogEntry { position: LogPosition { term, index: from + i }, payload })
+    });
+    Ok((from, entries.collect::<Result<_, _>>()?))
+}
+
+/// Skips an append or replace record.
+fn skip_entries(input: &mut impl Source) -> Result<(), DecodeError> {
+    input.skip(ENTRIES_BYTES - size_of::<u32>())?;
+    for _ in 0..input.read::<u32>()? {
+        input.skip(ENTRY_BYTES - size_of::<u32>())?;
+        let len: u32 = input.read()?;
+        input.skip(len as usize)?;
+    }
+    Ok(())
 }
 
 /// Reads all records of a payload (of a head's payload: what follows the secret). `None` if the
 /// bytes are not what this version writes, although their checksum holds.
 pub(super) fn records(payload: &Bytes) -> Option<Vec<Record>> {
-    let mut input = Reader { rest: payload };
+    let mut input = LittleEndian(payload.clone());
     let mut records = Vec::new();
-    while !input.rest.is_empty() {
-        records.push(Record::decode(&mut input, payload)?);
+    while !input.rest().is_empty() {
+        records.push(input.read().ok()?);
     }
     Some(records)
 }
@@ -213,14 +229,13 @@ pub(super) fn find_entries(
     group: GroupId,
     found: &mut Vec<LogEntry>,
 ) -> Option<()> {
-    let mut input = Reader { rest: payload };
-    while let Some((tag, rest)) = input.rest.split_first() {
+    let mut input = LittleEndian(payload.clone());
+    while let Some((tag, rest)) = input.rest().split_first() {
         // Most of a batch are entries of others.
-        if [2, 8].contains(tag) && !rest.starts_with(&group.to_bits().to_le_bytes()) {
-            input.take(1 + size_of::<u64>())?;
-            input.skip_entries()?;
+        if [APPEND, REPLACE].contains(tag) && !rest.starts_with(&group.to_bits().to_le_bytes()) {
+            skip_entries(&mut input).ok()?;
         } else if let Record::Append(_, entries) | Record::Replace(_, _, entries) =
-            Record::decode(&mut input, payload)?
+            input.read().ok()?
         {
             let from = entries.first().map_or(0, |entry| entry.position.index);
             found.truncate(found.partition_point(|entry| entry.position.index < from));

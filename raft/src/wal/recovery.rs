@@ -20,6 +20,7 @@ use super::opening::{failed, open_file, read};
 use super::record::{Record, records};
 use super::segment::{SegmentFile, Segments};
 use super::{Place, WalConfig, WalError};
+use crate::codec::{LittleEndian, Source};
 use crate::mutant::Mutant;
 use crate::types::Sequence;
 
@@ -35,8 +36,7 @@ struct Batch {
 impl Batch {
     /// Returns the length of the segment that this is the head of, in bytes.
     fn segment_bytes(&self) -> Option<u64> {
-        let bytes = self.payload.get(HEAD_BYTES - 8..HEAD_BYTES)?;
-        Some(u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
+        LittleEndian(self.payload.get(HEAD_BYTES - 8..)?).read().ok()
     }
 }
 

@@ -1,171 +1,50 @@
-//! The bytes of entries, commands and replies: in logs, on the wire and for ever.
-//!
-//! Integers are big-endian. `key` and `value` are their bytes behind a length; `option` is 0, or
-//! 1 and the number.
+//! The layouts of log entries and of the commands and replies in them. See [`crate::codec`].
 //!
 //! ```text
-//!   entry      version u8 = 1 | stamp u64 | expired_max u32 | commands u16 | command ...
-//!              version u8 = 2 | stamp u64 | expired_max u32 | eviction | commands u16 | command ...
-//!              version u8 = 3: the same, and the eviction has reads of namespaces
-//!              eviction: see [`super::eviction`]
-//!
-//!   command    1 put      condition | option ttl u64 | key | value
-//!              2 delete   condition | key
-//!              3 own      epoch u64 | slots
-//!              4 meta     see [`meta`]
-//!              5 add      condition | increment, see [`increment`]
-//!              6 transact transaction, see [`transaction`]
-//!              7 run      batch, see [`super::call`]
-//!   condition  0 always | 1 absent | 2 present | 3 revision is: u64
-//!
-//!   reply      result | applied u64 | log_time u64
-//!   result     1 stored            created u8 | option deadline u64
-//!              2 deleted           existed u8
-//!              3 condition failed  option current u64
-//!              4 wrong shard       epoch u64
-//!              5 owned             epoch u64
-//!              6 meta              version u64 | changed u8
-//!              7 counted           see [`increment`]
-//!              8 uncounted         see [`increment`]
-//!              9 transacted        see [`transaction`]
-//!             10 aborted           see [`transaction`]
-//!             11 outputs           see [`super::call`]
-//!             12 over limit        violation, see [`super::namespace`]
-//!
-//!   key        length u16 | bytes
-//!   value      length u32 | bytes
-//!   slots      ranges u16 | (first u16 | last u16) ...
-//!   text       length u16 | UTF-8
+//!   entry   version u8 | stamp u64 | expired_max u32 | eviction | commands u16 | command ...
 //! ```
+//!
+//! Version 1 has no eviction, version 2 has one ([`super::eviction`]), and in version 3 it includes
+//! reads of namespaces.
 //!
 //! # Invariants
 //!
 //! 1. Every value has one encoding: what decodes, encodes to the same bytes.
-//! 2. A tag or version, once used, keeps its meaning; new ones are added, none is reused.
-//! 3. A replica that meets an entry it cannot decode stops. It never skips: its peers may
-//!    understand the entry, and their states would part (D4).
-//! 4. The bounds checked here may be raised, never lowered: entries written under the old ones are
-//!    in logs.
-//!
-//! Decoding from [`Bytes`] copies nothing: keys and values are slices of the entry. Whoever keeps
-//! one for long copies it, or a small key pins a whole receive buffer.
+//! 2. A replica that cannot decode an entry stops. It never skips it: its peers may understand the
+//!    entry, and their states would diverge (D4).
 
-use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use bytes::{Bytes, BytesMut};
 
-use super::call::{Batch, get_outputs, put_outputs};
+use super::call::OUTPUTS;
 use super::eviction::Eviction;
-use super::namespace::Violation;
-use super::{Command, CommandResult, Condition, Entry, Reply};
-use crate::limits;
-use crate::types::{Epoch, Key, KeyError, LogTime, Revision, Value, ValueTooLong};
-
-use fields::{
-    get_bool, get_key, get_option, get_slots, get_ttl_option, get_value, put_key, put_length16,
-    put_option, put_slots, put_ttl_option, put_value, slots_bytes,
+use super::increment::{Counted, Increment, Life, Uncounted};
+use super::membership::{Decision, MembershipChange, Request};
+use super::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use super::transaction::{
+    Aborted, Check, Got, Obstacle, Step, StepResult, Test, Transacted, Transaction,
 };
-
-pub mod fields;
-pub mod increment;
-pub mod membership;
-pub mod meta;
-pub mod transaction;
+use super::{Command, CommandResult, Condition, Entry, Reply};
+use crate::codec::{
+    Checked, Decode, DecodeError, Encode, Format, List, NODES, SLOTS, Sink, Source, layout,
+};
+use crate::limits;
+use crate::types::{NodeId, Slot};
 
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// The version of entries that make no room.
+/// The version of entries without an eviction.
 const ENTRY_VERSION: u8 = 1;
-/// That of those that do.
+/// The version of entries with one.
 const ENTRY_VERSION_EVICTING: u8 = 2;
-/// That of those that also report reads of namespaces.
+/// The version of entries whose eviction also reports reads of namespaces.
 const ENTRY_VERSION_NAMESPACES: u8 = 3;
 
-/// Bytes of an entry besides its commands.
+/// Bytes of an entry besides its eviction and its commands.
 pub const ENTRY_HEADER_BYTES: usize = 1 + 8 + 4 + 2;
 
-const PUT: u8 = 1;
-const DELETE: u8 = 2;
-const OWN: u8 = 3;
-const META: u8 = 4;
-const INCREMENT: u8 = 5;
-const TRANSACT: u8 = 6;
-const RUN: u8 = 7;
-
-const ALWAYS: u8 = 0;
-const ABSENT: u8 = 1;
-const PRESENT: u8 = 2;
-const REVISION_IS: u8 = 3;
-
-const STORED: u8 = 1;
-const DELETED: u8 = 2;
-const CONDITION_FAILED: u8 = 3;
-const WRONG_SHARD: u8 = 4;
-const OWNED: u8 = 5;
-const META_CHANGED: u8 = 6;
-const COUNTED: u8 = 7;
-const UNCOUNTED: u8 = 8;
-const TRANSACTED: u8 = 9;
-const ABORTED: u8 = 10;
-const OUTPUTS: u8 = 11;
-const OVER_LIMIT: u8 = 12;
-
+const COMMANDS: List = List::U16(limits::ENTRY_COMMANDS_MAX, "number of commands");
 const _: () = assert!(limits::ENTRY_COMMANDS_MAX <= u16::MAX as usize);
-const _: () = assert!(limits::KEY_BYTES_MAX <= u16::MAX as usize);
-const _: () = assert!(limits::VALUE_BYTES_MAX <= u32::MAX as usize);
-
-/// Why some bytes are not what they should be. Nothing was changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeError {
-    /// They were written by a newer release.
-    #[error("format version {found} is unknown; this release knows version {known}: upgrade it")]
-    UnknownVersion {
-        /// The version they name.
-        found: u8,
-        /// The version known here.
-        known: u8,
-    },
-    /// They name something that this release does not know.
-    #[error("tag {tag} of a {what} is unknown; if a newer release wrote it, upgrade this one")]
-    UnknownTag {
-        /// What the tag should tell apart.
-        what: &'static str,
-        /// The tag.
-        tag: u8,
-    },
-    /// They end too early.
-    #[error("the bytes end too early")]
-    Truncated,
-    /// They go on after the end.
-    #[error("{bytes} bytes follow the end")]
-    Trailing {
-        /// How many are too many.
-        bytes: usize,
-    },
-    /// They hold something that no correct node writes.
-    #[error("a {what} is out of bounds")]
-    OutOfBounds {
-        /// What it is.
-        what: &'static str,
-    },
-}
-
-impl From<TryGetError> for DecodeError {
-    fn from(_: TryGetError) -> Self {
-        Self::Truncated
-    }
-}
-
-impl From<KeyError> for DecodeError {
-    fn from(_: KeyError) -> Self {
-        Self::OutOfBounds { what: "key" }
-    }
-}
-
-impl From<ValueTooLong> for DecodeError {
-    fn from(_: ValueTooLong) -> Self {
-        Self::OutOfBounds { what: "value" }
-    }
-}
 
 /// Returns the bytes of `entry`.
 ///
@@ -173,28 +52,11 @@ impl From<ValueTooLong> for DecodeError {
 ///
 /// If the entry breaks a bound: whoever fills entries counts with [`command_bytes`].
 pub fn encode(entry: &Entry) -> Bytes {
-    let eviction_bytes = entry.eviction.as_ref().map_or(0, Eviction::bytes);
-    let commands_bytes = entry.commands.iter().map(command_bytes).sum::<usize>();
-    let bytes = ENTRY_HEADER_BYTES + eviction_bytes + commands_bytes;
+    let bytes = entry.encoded_len();
     assert!(bytes <= limits::ENTRY_BYTES_MAX, "an entry of {bytes} bytes");
     assert!(entry.commands.len() <= limits::ENTRY_COMMANDS_MAX, "too many commands in an entry");
-
     let mut out = BytesMut::with_capacity(bytes);
-    out.put_u8(match &entry.eviction {
-        None => ENTRY_VERSION,
-        Some(eviction) if eviction.namespace_reads.is_empty() => ENTRY_VERSION_EVICTING,
-        Some(_) => ENTRY_VERSION_NAMESPACES,
-    });
-    out.put_u64(entry.stamp.0);
-    out.put_u32(entry.expired_max);
-    if let Some(eviction) = &entry.eviction {
-        eviction.put(&mut out);
-    }
-    put_length16(&mut out, entry.commands.len());
-    for command in &entry.commands {
-        put_command(&mut out, command);
-    }
-    assert_eq!(out.len(), bytes, "command_bytes and put_command differ");
+    entry.put(&mut out);
     out.freeze()
 }
 
@@ -203,245 +65,197 @@ pub fn decode(bytes: &Bytes) -> Result<Entry, DecodeError> {
     if limits::ENTRY_BYTES_MAX < bytes.len() {
         return Err(DecodeError::OutOfBounds { what: "entry" });
     }
-    let mut input = bytes.clone();
-    let version = input.try_get_u8()?;
-    if !(ENTRY_VERSION..=ENTRY_VERSION_NAMESPACES).contains(&version) {
-        return Err(DecodeError::UnknownVersion {
-            found: version,
-            known: ENTRY_VERSION_NAMESPACES,
-        });
-    }
-    let stamp = LogTime(input.try_get_u64()?);
-    let expired_max = input.try_get_u32()?;
-    let eviction = match version {
-        ENTRY_VERSION => None,
-        ENTRY_VERSION_EVICTING => Some(Eviction::get(&mut input)?),
-        _ => Some(Eviction::get_with_namespaces(&mut input)?),
-    };
-    let count = usize::from(input.try_get_u16()?);
-    if limits::ENTRY_COMMANDS_MAX < count {
-        return Err(DecodeError::OutOfBounds { what: "number of commands" });
-    }
-    let commands = (0..count).map(|_| get_command(&mut input)).collect::<Result<_, _>>()?;
-    match input.remaining() {
-        0 => Ok(Entry { stamp, expired_max, eviction, commands }),
-        bytes => Err(DecodeError::Trailing { bytes }),
-    }
+    Entry::from_bytes(bytes.clone())
 }
 
-/// Returns how many bytes [`put_command`] writes.
+/// Returns how many bytes a command takes in an entry.
 pub fn command_bytes(command: &Command) -> usize {
-    1 + match command {
-        Command::Put { key, value, ttl, condition } => {
-            condition_bytes(*condition) + option_bytes(ttl) + key_bytes(key) + value_bytes(value)
+    command.encoded_len()
+}
+
+impl Encode for Entry {
+    fn put(&self, out: &mut impl Sink) {
+        let version = match &self.eviction {
+            None => ENTRY_VERSION,
+            Some(eviction) if eviction.namespace_reads.is_empty() => ENTRY_VERSION_EVICTING,
+            Some(_) => ENTRY_VERSION_NAMESPACES,
+        };
+        (version, self.stamp, self.expired_max).put(out);
+        if let Some(eviction) = &self.eviction {
+            eviction.put(out);
         }
-        Command::Delete { key, condition } => condition_bytes(*condition) + key_bytes(key),
-        Command::Own { slots, epoch: _ } => 8 + slots_bytes(slots),
-        Command::Meta(command) => meta::bytes(command),
-        Command::Increment { increment, condition } => {
-            condition_bytes(*condition) + increment::bytes(increment)
-        }
-        Command::Transact(transaction) => transaction::bytes(transaction),
-        Command::Run(batch) => batch.bytes(),
+        self.commands.put(out);
     }
 }
 
-/// Appends the bytes of a command.
-///
-/// # Panics
-///
-/// If the slots of an `Own` are not in order, a time to live is out of bounds, or a transaction has
-/// too many steps or keys of several slots.
-pub fn put_command(out: &mut BytesMut, command: &Command) {
-    match command {
-        Command::Put { key, value, ttl, condition } => {
-            out.put_u8(PUT);
-            put_condition(out, *condition);
-            put_ttl_option(out, *ttl);
-            put_key(out, key);
-            put_value(out, value);
+impl Decode for Entry {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let (found, known) = (input.read()?, ENTRY_VERSION_NAMESPACES);
+        if !(ENTRY_VERSION..=known).contains(&found) {
+            return Err(DecodeError::UnknownVersion { what: "an entry", found, known });
         }
-        Command::Delete { key, condition } => {
-            out.put_u8(DELETE);
-            put_condition(out, *condition);
-            put_key(out, key);
-        }
-        Command::Own { slots, epoch } => {
-            out.put_u8(OWN);
-            out.put_u64(epoch.0);
-            put_slots(out, slots);
-        }
-        Command::Meta(command) => {
-            out.put_u8(META);
-            meta::put(out, command);
-        }
-        Command::Increment { increment, condition } => {
-            out.put_u8(INCREMENT);
-            put_condition(out, *condition);
-            increment::put(out, increment);
-        }
-        Command::Transact(transaction) => {
-            out.put_u8(TRANSACT);
-            transaction::put(out, transaction);
-        }
-        Command::Run(batch) => {
-            out.put_u8(RUN);
-            batch.put(out);
-        }
+        let (stamp, expired_max) = input.read()?;
+        let eviction = match found {
+            ENTRY_VERSION => None,
+            _ => Some(Eviction::get(input, found == ENTRY_VERSION_NAMESPACES)?),
+        };
+        Ok(Self { stamp, expired_max, eviction, commands: COMMANDS.get(input)? })
     }
 }
 
-/// Takes a command off the front of `input`. On an error `input` is where the error was found.
-pub fn get_command(input: &mut Bytes) -> Result<Command, DecodeError> {
-    match input.try_get_u8()? {
-        PUT => {
-            let condition = get_condition(input)?;
-            let ttl = get_ttl_option(input)?;
-            Ok(Command::Put { key: get_key(input)?, value: get_value(input)?, ttl, condition })
-        }
-        DELETE => {
-            let condition = get_condition(input)?;
-            Ok(Command::Delete { key: get_key(input)?, condition })
-        }
-        OWN => {
-            let epoch = Epoch(input.try_get_u64()?);
-            Ok(Command::Own { slots: get_slots(input)?, epoch })
-        }
-        META => Ok(Command::Meta(meta::get(input)?)),
-        INCREMENT => {
-            let condition = get_condition(input)?;
-            Ok(Command::Increment { increment: Box::new(increment::get(input)?), condition })
-        }
-        TRANSACT => Ok(Command::Transact(Box::new(transaction::get(input)?))),
-        RUN => Ok(Command::Run(Box::new(Batch::get(input)?))),
-        tag => Err(DecodeError::UnknownTag { what: "command", tag }),
+layout!(enum Command, "command" {
+    1 => Put { condition, ttl, key, value },
+    2 => Delete { condition, key },
+    3 => Own { epoch, slots: SLOTS },
+    4 => Meta(command),
+    5 => Increment { condition, increment },
+    6 => Transact(transaction),
+    7 => Run(batch),
+});
+layout!(enum Condition, "condition" {
+    0 => Always,
+    1 => Absent,
+    2 => Present,
+    3 => RevisionIs(revision),
+});
+
+layout!(struct Reply { result, applied, log_time });
+layout!(enum CommandResult, "result" {
+    1 => Stored { created, deadline },
+    2 => Deleted { existed },
+    3 => ConditionFailed { current },
+    4 => WrongShard { epoch },
+    5 => Owned { epoch },
+    6 => Meta { version, changed },
+    7 => Counted(counted),
+    8 => Uncounted(reason),
+    9 => Transacted(transacted),
+    10 => Aborted(aborted),
+    11 => Outputs(outputs: OUTPUTS),
+    12 => OverLimit(violation),
+});
+
+// Counters.
+
+layout!(struct Increment { key, by, initial, min, max, life });
+layout!(enum Life, "life" { 0 => Kept, 1 => OfCreated(ttl), 2 => Renewed(ttl) });
+layout!(struct Counted { value, created, deadline });
+layout!(enum Uncounted, "reason" {
+    1 => NotANumber,
+    2 => PastBound { current },
+    3 => Overflow { current },
+});
+
+// Transactions. One has at least one key, and all its keys are in one slot.
+
+impl Encode for Transaction {
+    fn put(&self, out: &mut impl Sink) {
+        out.require(|| self.items() <= limits::TRANSACTION_ITEMS_MAX, "number of steps");
+        out.require(|| is_in_one_slot(self), "slot of a transaction");
+        (self.found_bytes_max, &self.checks, &self.then, &self.otherwise).put(out);
     }
 }
 
-/// Appends the bytes of a reply.
-pub fn put_reply(out: &mut BytesMut, reply: &Reply) {
-    match &reply.result {
-        &CommandResult::Stored { created, deadline } => {
-            out.put_u8(STORED);
-            out.put_u8(created.into());
-            put_option(out, deadline.map(|deadline| deadline.0));
+impl Decode for Transaction {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let found_bytes_max = input.read()?;
+        // The three lists share one limit.
+        let checks: Vec<Check> = steps(0).get(input)?;
+        let then: Vec<Step> = steps(checks.len()).get(input)?;
+        let otherwise = steps(checks.len() + then.len()).get(input)?;
+        let transaction = Self { checks, then, otherwise, found_bytes_max };
+        if !is_in_one_slot(&transaction) {
+            return Err(DecodeError::OutOfBounds { what: "slot of a transaction" });
         }
-        &CommandResult::Deleted { existed } => {
-            out.put_u8(DELETED);
-            out.put_u8(existed.into());
-        }
-        &CommandResult::ConditionFailed { current } => {
-            out.put_u8(CONDITION_FAILED);
-            put_option(out, current.map(|revision| revision.0));
-        }
-        &CommandResult::WrongShard { epoch } => {
-            out.put_u8(WRONG_SHARD);
-            out.put_u64(epoch.0);
-        }
-        &CommandResult::Owned { epoch } => {
-            out.put_u8(OWNED);
-            out.put_u64(epoch.0);
-        }
-        &CommandResult::Meta { version, changed } => {
-            out.put_u8(META_CHANGED);
-            out.put_u64(version.0);
-            out.put_u8(changed.into());
-        }
-        &CommandResult::Counted(counted) => {
-            out.put_u8(COUNTED);
-            increment::put_counted(out, counted);
-        }
-        &CommandResult::Uncounted(uncounted) => {
-            out.put_u8(UNCOUNTED);
-            increment::put_uncounted(out, uncounted);
-        }
-        CommandResult::Transacted(transacted) => {
-            out.put_u8(TRANSACTED);
-            transaction::put_transacted(out, transacted);
-        }
-        &CommandResult::Aborted(aborted) => {
-            out.put_u8(ABORTED);
-            transaction::put_aborted(out, aborted);
-        }
-        CommandResult::OverLimit(violation) => {
-            out.put_u8(OVER_LIMIT);
-            violation.put(out);
-        }
-        CommandResult::Outputs(outputs) => {
-            out.put_u8(OUTPUTS);
-            put_outputs(out, outputs.as_deref());
-        }
-    }
-    out.put_u64(reply.applied.0);
-    out.put_u64(reply.log_time.0);
-}
-
-/// Takes a reply off the front of `input`. On an error `input` is where the error was found.
-pub fn get_reply(input: &mut Bytes) -> Result<Reply, DecodeError> {
-    let result = match input.try_get_u8()? {
-        STORED => CommandResult::Stored {
-            created: get_bool(input)?,
-            deadline: get_option(input)?.map(LogTime),
-        },
-        DELETED => CommandResult::Deleted { existed: get_bool(input)? },
-        CONDITION_FAILED => {
-            CommandResult::ConditionFailed { current: get_option(input)?.map(Revision) }
-        }
-        WRONG_SHARD => CommandResult::WrongShard { epoch: Epoch(input.try_get_u64()?) },
-        OWNED => CommandResult::Owned { epoch: Epoch(input.try_get_u64()?) },
-        META_CHANGED => {
-            CommandResult::Meta { version: Epoch(input.try_get_u64()?), changed: get_bool(input)? }
-        }
-        COUNTED => CommandResult::Counted(increment::get_counted(input)?),
-        UNCOUNTED => CommandResult::Uncounted(increment::get_uncounted(input)?),
-        TRANSACTED => CommandResult::Transacted(Box::new(transaction::get_transacted(input)?)),
-        ABORTED => CommandResult::Aborted(transaction::get_aborted(input)?),
-        OUTPUTS => CommandResult::Outputs(get_outputs(input)?),
-        OVER_LIMIT => CommandResult::OverLimit(Violation::get(input)?.into()),
-        tag => return Err(DecodeError::UnknownTag { what: "result", tag }),
-    };
-    let applied = Revision(input.try_get_u64()?);
-    let log_time = LogTime(input.try_get_u64()?);
-    Ok(Reply { result, applied, log_time })
-}
-
-fn put_condition(out: &mut BytesMut, condition: Condition) {
-    match condition {
-        Condition::Always => out.put_u8(ALWAYS),
-        Condition::Absent => out.put_u8(ABSENT),
-        Condition::Present => out.put_u8(PRESENT),
-        Condition::RevisionIs(revision) => {
-            out.put_u8(REVISION_IS);
-            out.put_u64(revision.0);
-        }
+        Ok(transaction)
     }
 }
 
-fn get_condition(input: &mut Bytes) -> Result<Condition, DecodeError> {
-    Ok(match input.try_get_u8()? {
-        ALWAYS => Condition::Always,
-        ABSENT => Condition::Absent,
-        PRESENT => Condition::Present,
-        REVISION_IS => Condition::RevisionIs(Revision(input.try_get_u64()?)),
-        tag => return Err(DecodeError::UnknownTag { what: "condition", tag }),
-    })
+/// A list in a transaction that has `earlier` items before it.
+const fn steps(earlier: usize) -> List {
+    List::U16(limits::TRANSACTION_ITEMS_MAX - earlier, "number of steps")
 }
 
-fn condition_bytes(condition: Condition) -> usize {
-    match condition {
-        Condition::Always | Condition::Absent | Condition::Present => 1,
-        Condition::RevisionIs(_) => 9,
-    }
+fn is_in_one_slot(transaction: &Transaction) -> bool {
+    let mut slots = transaction.keys().map(Slot::of);
+    let first = slots.next();
+    first.is_some() && slots.all(|slot| Some(slot) == first)
 }
 
-fn option_bytes<T>(option: &Option<T>) -> usize {
-    if option.is_some() { 9 } else { 1 }
+layout!(struct Check { test, key });
+layout!(enum Test, "check" {
+    1 => Absent,
+    2 => Present,
+    3 => RevisionIs(revision),
+    4 => ValueIs(value),
+});
+layout!(enum Step, "step" {
+    1 => Get { key },
+    2 => Put { ttl, key, value },
+    3 => Delete { key },
+    4 => Increment(increment),
+});
+
+layout!(struct Transacted { succeeded, changed, results: steps(0) });
+layout!(enum StepResult, "step result" {
+    1 => Got(got),
+    2 => Stored { created, deadline },
+    3 => Deleted { existed },
+    4 => Counted(counted),
+});
+layout!(struct Got { value, revision, deadline });
+layout!(struct Aborted { succeeded, step, why });
+layout!(enum Obstacle, "obstacle" { 1 => Uncounted(reason), 2 => TooMuchFound, 3 => NoValue });
+
+// The meta shard.
+
+/// Nodes in ascending order of their ids, each with a `T`.
+pub const fn sorted_nodes<T>() -> Checked<(NodeId, T)> {
+    Checked(NODES, |nodes| nodes.is_sorted_by(|(a, _), (b, _)| a < b), "order of nodes")
 }
 
-fn key_bytes(key: &Key) -> usize {
-    2 + key.as_bytes().len()
-}
+/// The records of shards, in ascending order of their ids.
+pub const SHARD_RECORDS: Checked<ShardRecord> = Checked(
+    List::U16(1 + limits::SHARDS_MAX as usize, "number of shards"),
+    |records| records.is_sorted_by(|a, b| a.group.shard < b.group.shard),
+    "order of shards",
+);
 
-fn value_bytes(value: &Value) -> usize {
-    4 + value.as_bytes().len()
-}
+const REPLICAS: List = List::U16(limits::NODES_MAX, "number of replicas");
+
+layout!(enum MetaCommand, "meta command" {
+    1 => Bootstrap(bootstrap),
+    2 => Activate { group, epoch },
+    3 => Announce { node, addresses },
+    4 => Zone { node, zone },
+    5 => Joined { node },
+    6 => Changed { shard, number, made },
+    7 => Decide { at, decision },
+    8 => Release(release),
+    9 => Evict(policy),
+    10 => Users(users),
+    11 => Libraries(libraries),
+    12 => Namespaces(namespaces),
+});
+layout!(struct Bootstrap { cluster, nodes: sorted_nodes(), shards: SHARD_RECORDS });
+layout!(struct Addresses { peer, http });
+layout!(struct ShardRecord { group, phase, epoch, replicas: REPLICAS, slots: SLOTS });
+layout!(enum Phase, "phase" { 0 => Creating, 1 => Active });
+
+layout!(enum Decision, "decision" {
+    1 => Begin { by, history_max, request },
+    2 => Place { shard, nodes: NODES },
+    3 => TakeBack { shard },
+    4 => Forget { node },
+    5 => End { operation, failed },
+});
+layout!(enum Request, "request" {
+    1 => Add { addresses, zone },
+    2 => Replace { node, addresses, zone },
+    3 => Remove { node },
+    4 => Drain { node },
+    5 => Undrain { node },
+    6 => Pause,
+    7 => Resume,
+});
+layout!(struct MembershipChange { number, taken_back, replicas: REPLICAS });

@@ -13,18 +13,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Interest, Message, knows_channels};
+use crate::codec::{Bytes16, DecodeError, Encode, Format, Sink, Source};
 use crate::limits;
 use crate::node::Inner;
 use crate::transport::frame::{Kind, Refused};
 use crate::transport::link::Waiting;
-use crate::transport::wire::{Malformed, put_blob, take, take_blob};
 use crate::types::{GroupId, NodeId};
 
 const VERSION: u8 = 1;
@@ -112,7 +112,7 @@ impl Relay {
                 continue;
             }
             let mut body = BytesMut::new();
-            body.put_u8(VERSION);
+            VERSION.put(&mut body);
             while body.len() < FRAME_BYTES
                 && let Some(message) = queue.waiting.pop_front()
             {
@@ -173,10 +173,7 @@ impl Inner {
 
     /// Takes what was published at another node.
     pub(in crate::node) fn published_by_peer(&self, mut body: Bytes) -> Result<Bytes, Refused> {
-        match body.try_get_u8().map_err(Malformed::from)? {
-            VERSION => {}
-            other => return Err(Malformed(format!("messages of version {other}")).into()),
-        }
+        body.version(VERSION, "published messages")?;
         while !body.is_empty() {
             let (to, channel, payload) = get(&mut body)?;
             self.deliver(to, &channel, &payload);
@@ -186,18 +183,16 @@ impl Inner {
 }
 
 fn put(body: &mut BytesMut, message: &Message) {
-    body.put_u8(message.to as u8);
-    body.put_u16(u16::try_from(message.channel.len()).expect("names are bounded"));
-    body.put_slice(&message.channel);
-    put_blob(body, &message.payload);
+    (message.to as u8).put(body);
+    body.bytes16(&message.channel);
+    body.bytes32(&message.payload);
 }
 
-fn get(body: &mut Bytes) -> Result<(Interest, Bytes, Bytes), Malformed> {
-    let to = match body.try_get_u8()? {
+fn get(body: &mut Bytes) -> Result<(Interest, Bytes, Bytes), DecodeError> {
+    let to = match body.read::<u8>()? {
         0 => Interest::Channel,
         2 => Interest::ShardChannel,
-        other => return Err(Malformed(format!("a message to what is {other}"))),
+        other => return Err(DecodeError::Invalid(format!("a message to what is {other}"))),
     };
-    let count = usize::from(body.try_get_u16()?);
-    Ok((to, take(body, count)?, take_blob(body)?))
+    Ok((to, Bytes16.get(body)?, body.read()?))
 }

@@ -9,16 +9,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::Interest;
+use crate::codec::{DecodeError, Encode, Sink, Source};
 use crate::limits;
 use crate::node::api::Route;
 use crate::node::{Inner, Node};
 use crate::transport::frame::{Kind, Refused};
-use crate::transport::wire::{Malformed, put_blob, take_blob};
 use crate::types::GroupId;
 
 const VERSION: u8 = 1;
@@ -41,7 +41,7 @@ impl Node {
         let here = registry.names(interest, pattern, limits::STRETCH_BYTES_MAX);
         let mut names = BTreeSet::from_iter(here);
         for mut answer in self.ask_others(What::Names, interest, [pattern].into_iter()).await {
-            while let Ok(name) = take_blob(&mut answer) {
+            while let Ok(name) = answer.read() {
                 names.insert(name);
             }
         }
@@ -55,7 +55,7 @@ impl Node {
         let asked = names.iter().map(|name| &name[..]);
         for mut answer in self.ask_others(What::Counts, interest, asked).await {
             for count in &mut counts {
-                *count += answer.try_get_u32().map_or(0, |more| more as usize);
+                *count += answer.read::<u32>().map_or(0, |more| more as usize);
             }
         }
         counts
@@ -73,7 +73,7 @@ impl Node {
         }
         let mut question = BytesMut::new();
         question.extend([VERSION, what as u8, interest as u8]);
-        names.for_each(|name| put_blob(&mut question, name));
+        names.for_each(|name| question.bytes32(name));
         let question = question.freeze();
         let peers = self.inner.transport().peers();
         let asked = peers.iter().filter(|peer| super::knows_channels(peer)).filter_map(|peer| {
@@ -91,17 +91,17 @@ impl Inner {
         let (what, interest) = head(&mut body)?;
         let mut answer = BytesMut::new();
         while !body.is_empty() {
-            let name = take_blob(&mut body)?;
+            let name = body.read::<Bytes>()?;
             match what {
                 What::Names => {
                     let names = registry.names(interest, &name, limits::STRETCH_BYTES_MAX);
-                    names.iter().for_each(|name| put_blob(&mut answer, name));
+                    names.iter().for_each(|name| answer.bytes32(name));
                     // One pattern: the answer fits.
                     break;
                 }
                 What::Counts => {
                     let count = registry.count(interest, &name);
-                    answer.put_u32(u32::try_from(count).unwrap_or(u32::MAX));
+                    u32::try_from(count).unwrap_or(u32::MAX).put(&mut answer);
                 }
             }
         }
@@ -109,9 +109,9 @@ impl Inner {
     }
 }
 
-fn head(body: &mut Bytes) -> Result<(What, Interest), Malformed> {
-    let head = [body.try_get_u8()?, body.try_get_u8()?, body.try_get_u8()?];
-    let unknown = || Malformed(format!("a question of {head:?}"));
+fn head(body: &mut Bytes) -> Result<(What, Interest), DecodeError> {
+    let head: [u8; 3] = body.read()?;
+    let unknown = || DecodeError::Invalid(format!("a question of {head:?}"));
     let [VERSION, what, interest] = head else { return Err(unknown()) };
     let what = [What::Names, What::Counts].into_iter().find(|it| *it as u8 == what);
     let interest = Interest::ALL.into_iter().find(|it| *it as u8 == interest);

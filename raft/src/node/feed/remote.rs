@@ -7,9 +7,10 @@
 //!
 //! A node of an earlier release refuses the frame, and the next replica is asked.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::codec::{DecodeError, Encode, Source};
 use crate::limits;
 use crate::node::Inner;
 use crate::node::api::Refusal;
@@ -17,7 +18,6 @@ use crate::node::serve_local::elapsed_ms;
 use crate::shard::Shard;
 use crate::shard::history::{Cursor, Page};
 use crate::transport::frame::{Kind, Reason, Refused};
-use crate::transport::wire::{Malformed, end};
 use crate::types::{NodeId, Release, ShardId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,21 +30,20 @@ impl Request {
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
-            Self::Head => out.put_u8(0),
+            Self::Head => 0_u8.put(&mut out),
             Self::Read { from, prefix } => {
-                out.put_u8(1);
-                from.put(&mut out);
-                out.put_slice(prefix);
+                (1_u8, from).put(&mut out);
+                out.extend_from_slice(prefix);
             }
         }
         out.into()
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        match body.try_get_u8()? {
-            0 => end(&body).map(|()| Self::Head),
-            1 => Ok(Self::Read { from: Cursor::take(&mut body)?, prefix: body }),
-            other => Err(Malformed(format!("history request {other}"))),
+    fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
+        match body.read::<u8>()? {
+            0 => body.end().map(|()| Self::Head),
+            1 => Ok(Self::Read { from: body.read()?, prefix: body }),
+            other => Err(DecodeError::Invalid(format!("history request {other}"))),
         }
     }
 }

@@ -6,19 +6,19 @@
 //!             2 write  command
 //!             3 change shard u32 | command
 //!             4 map version
-//!             5 scan   shard u32 | scan, see [`scan`]
+//!             5 scan   shard u32 | scan, see [`answers`]
 //!             6 stale scan  shard u32 | consistency | scan: those of 5 are linearizable
 //!             7 query  consistency | calls, see [`crate::command::call`]
 //!
 //!   verdict   version u8 = 1 | 0 not here      option leader u64
 //!                            | 1 read answer   facts | guarantee | 0, or found
 //!                                             0 linearizable, 1 lease, 2 stale and ms u64
-//!                            | 2 write answer  facts | result, see [`results`]
+//!                            | 2 write answer  facts | result, see [`answers`]
 //!                            | 3 refusal       tag u8 | fields
 //!                            | 4 doubt         tag u8 | fields
 //!                            | 5 owned         epoch u64
 //!                            | 6 map           version u64 | changed u8
-//!                            | 7 scanned       facts | stretch, see [`scan`]
+//!                            | 7 scanned       facts | stretch, see [`answers`]
 //!                            | 8 scanned stale facts | guarantee | stretch
 //!                            | 9 outputs       facts | guarantee | outputs, see there
 //!   found     1 value | revision u64 | option expires in ms u64; 2 type u8 | the same
@@ -31,24 +31,19 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use self::answers::{
-    get_doubt, get_refusal, get_result, get_scan, get_stretch, put_doubt, put_refusal, put_result,
-    put_scan, put_stretch,
-};
+use self::answers::{EXPIRES_IN, get_scan};
 use super::api::{
-    Answer, Consistency, Facts, Found, Guarantee, Held, Kind, Operation, OutputsAnswer, Query,
+    Answer, Consistency, Facts, Found, Guarantee, Held, Operation, OutputsAnswer, Query,
     ReadAnswer, RequestError, Scanned, WriteAnswer,
 };
-use super::serve_local::{get_consistency, get_guarantee, put_consistency, put_guarantee};
-use crate::command::Command;
-use crate::command::call::{Call, Output, get_calls, get_outputs, put_calls, put_outputs};
-use crate::command::codec::fields::{
-    get_bool, get_key, get_option, get_value, get_version, put_key, put_option, put_value,
+use crate::codec::{
+    Decode, DecodeError, Encode, Format, MILLIS32, Optional, Sink, Source, Via, layout,
 };
-use crate::command::codec::{DecodeError, command_bytes, get_command, put_command};
-use crate::types::{Epoch, LogTime, NodeId, ReplicaId, Revision, ShardId, Term, TtlMs};
+use crate::command::Command;
+use crate::command::call::{self, CALLS};
+use crate::types::NodeId;
 
 mod answers;
 
@@ -64,9 +59,6 @@ const SCAN: u8 = 5;
 const STALE_SCAN: u8 = 6;
 const QUERY: u8 = 7;
 
-/// Room for the fields of a request or verdict that do not vary much: a buffer that grows is copied.
-const SMALL_BYTES: usize = 128;
-
 const NOT_HERE: u8 = 0;
 const READ_ANSWER: u8 = 1;
 const WRITE_ANSWER: u8 = 2;
@@ -77,10 +69,6 @@ const MAP: u8 = 6;
 const SCANNED: u8 = 7;
 const SCANNED_STALE: u8 = 8;
 const OUTPUTS: u8 = 9;
-
-const NOTHING: u8 = 0;
-const VALUE: u8 = 1;
-const COLLECTION: u8 = 2;
 
 /// What a node says of a request that was forwarded to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,208 +87,32 @@ pub(super) enum Verdict {
 
 /// Returns the bytes of a request.
 pub(super) fn encode_request(operation: &Operation, left: Duration) -> Bytes {
-    let mut out = BytesMut::with_capacity(SMALL_BYTES + operation_bytes(operation));
-    out.put_u8(VERSION);
-    out.put_u8(HOP);
-    out.put_u32(u32::try_from(left.as_millis()).unwrap_or(u32::MAX));
-    match operation {
-        Operation::Read { query: Query::Get(key), consistency } => {
-            out.put_u8(READ);
-            put_consistency(&mut out, *consistency);
-            put_key(&mut out, key);
-        }
-        Operation::Read { query: Query::Run(calls), consistency } => {
-            out.put_u8(QUERY);
-            put_consistency(&mut out, *consistency);
-            put_calls(&mut out, calls);
-        }
-        Operation::Write(command) => {
-            out.put_u8(WRITE);
-            put_command(&mut out, command);
-        }
-        Operation::Change { shard, command } => {
-            out.put_u8(CHANGE);
-            out.put_u32(shard.0);
-            put_command(&mut out, command);
-        }
-        Operation::MapVersion => out.put_u8(MAP_VERSION),
-        Operation::Scan { shard, scan, consistency } => {
-            let is_stale = matches!(consistency, Consistency::Stale { .. });
-            out.put_u8(if is_stale { STALE_SCAN } else { SCAN });
-            out.put_u32(shard.0);
-            if is_stale {
-                put_consistency(&mut out, *consistency);
-            }
-            put_scan(&mut out, scan);
-        }
-    }
-    out.freeze()
+    (VERSION, HOP, u32::try_from(left.as_millis()).unwrap_or(u32::MAX), operation).to_bytes()
 }
 
 /// Reads what [`encode_request`] returned.
 pub(super) fn decode_request(mut input: Bytes) -> Result<(Operation, Duration), DecodeError> {
-    get_version(&mut input, VERSION)?;
-    if input.try_get_u8()? != HOP {
+    input.version(VERSION, "a forwarded request")?;
+    if input.read::<u8>()? != HOP {
         return Err(DecodeError::OutOfBounds { what: "hop count" });
     }
-    let left = Duration::from_millis(input.try_get_u32()?.into());
-    let operation = match input.try_get_u8()? {
-        READ => {
-            let consistency = get_consistency(&mut input)?;
-            Operation::Read { query: Query::Get(get_key(&mut input)?), consistency }
-        }
-        QUERY => {
-            let consistency = get_consistency(&mut input)?;
-            Operation::Read { query: Query::Run(get_calls(&mut input)?), consistency }
-        }
-        WRITE => Operation::Write(get_keyed(&mut input, true)?),
-        CHANGE => {
-            let shard = ShardId(input.try_get_u32()?);
-            Operation::Change { shard, command: get_keyed(&mut input, false)? }
-        }
-        MAP_VERSION => Operation::MapVersion,
-        SCAN => {
-            let (shard, consistency) = (ShardId(input.try_get_u32()?), Consistency::Linearizable);
-            Operation::Scan { shard, scan: get_scan(&mut input)?, consistency }
-        }
-        STALE_SCAN => {
-            let shard = ShardId(input.try_get_u32()?);
-            let consistency = get_consistency(&mut input)?;
-            Operation::Scan { shard, scan: get_scan(&mut input)?, consistency }
-        }
-        tag => return Err(DecodeError::UnknownTag { what: "operation", tag }),
-    };
-    end(&input)?;
-    Ok((operation, left))
+    let left = MILLIS32.get(&mut input)?;
+    Ok((Operation::from_bytes(input)?, left))
 }
 
 /// Returns the bytes of a verdict.
 pub(super) fn encode_verdict(verdict: &Verdict) -> Bytes {
-    let mut out = BytesMut::with_capacity(SMALL_BYTES + found_bytes(verdict));
-    out.put_u8(VERSION);
-    match verdict {
-        Verdict::NotHere { leader } => put_not_here(&mut out, *leader),
-        // Routes are of clients: what nodes ask one another is carried out or not.
-        Verdict::Failed(RequestError::Elsewhere(_)) => put_not_here(&mut out, None),
-        Verdict::Answered(Answer::Owned { epoch }) => {
-            out.put_u8(OWNED);
-            out.put_u64(epoch.0);
-        }
-        Verdict::Answered(Answer::Map { version, changed }) => {
-            out.put_u8(MAP);
-            out.put_u64(version.0);
-            out.put_u8((*changed).into());
-        }
-        Verdict::Answered(Answer::Read(answer)) => {
-            out.put_u8(READ_ANSWER);
-            put_facts(&mut out, &answer.facts);
-            put_guarantee(&mut out, answer.guarantee);
-            put_found(&mut out, answer.found.as_ref());
-        }
-        Verdict::Answered(Answer::Outputs(answer)) => {
-            out.put_u8(OUTPUTS);
-            put_facts(&mut out, &answer.facts);
-            put_guarantee(&mut out, answer.guarantee);
-            put_outputs(&mut out, answer.outputs.as_deref());
-        }
-        Verdict::Answered(Answer::Scanned(scanned)) => {
-            let is_stale = matches!(scanned.guarantee, Guarantee::Stale { .. });
-            out.put_u8(if is_stale { SCANNED_STALE } else { SCANNED });
-            put_facts(&mut out, &scanned.facts);
-            if is_stale {
-                put_guarantee(&mut out, scanned.guarantee);
-            }
-            put_stretch(&mut out, &scanned.stretch);
-        }
-        Verdict::Answered(Answer::Write(answer)) => {
-            out.put_u8(WRITE_ANSWER);
-            put_facts(&mut out, &answer.facts);
-            put_result(&mut out, &answer.result);
-        }
-        Verdict::Failed(RequestError::NotApplied(refusal)) => {
-            out.put_u8(REFUSAL);
-            put_refusal(&mut out, refusal);
-        }
-        Verdict::Failed(RequestError::Unknown(doubt)) => {
-            out.put_u8(DOUBT);
-            put_doubt(&mut out, doubt);
-        }
-    }
-    out.freeze()
-}
-
-/// Returns about how many bytes an operation takes.
-fn operation_bytes(operation: &Operation) -> usize {
-    match operation {
-        Operation::Write(command) | Operation::Change { command, .. } => command_bytes(command),
-        Operation::Read { query: Query::Get(key), .. } => key.as_bytes().len(),
-        Operation::Read { query: Query::Run(calls), .. } => calls.iter().map(Call::bytes).sum(),
-        Operation::MapVersion | Operation::Scan { .. } => 0,
-    }
-}
-
-/// Returns the bytes of the value in a verdict, if there is one.
-fn found_bytes(verdict: &Verdict) -> usize {
-    match verdict {
-        Verdict::Answered(Answer::Read(ReadAnswer { found, .. })) => {
-            let held = found.as_ref().map(|found| &found.held);
-            if let Some(Held::Value(value)) = held { value.as_bytes().len() } else { 0 }
-        }
-        Verdict::Answered(Answer::Outputs(answer)) => {
-            answer.outputs.iter().flatten().map(Output::bytes).sum()
-        }
-        Verdict::Answered(_) | Verdict::NotHere { .. } | Verdict::Failed(_) => 0,
-    }
-}
-
-fn put_not_here(out: &mut BytesMut, leader: Option<NodeId>) {
-    out.put_u8(NOT_HERE);
-    put_option(out, leader.map(|node| node.0.into()));
+    (VERSION, verdict).to_bytes()
 }
 
 /// Reads what [`encode_verdict`] returned.
-pub(super) fn decode_verdict(mut input: Bytes) -> Result<Verdict, DecodeError> {
-    get_version(&mut input, VERSION)?;
-    let verdict = match input.try_get_u8()? {
-        NOT_HERE => Verdict::NotHere { leader: get_option(&mut input)?.map(node).transpose()? },
-        OWNED => Verdict::Answered(Answer::Owned { epoch: Epoch(input.try_get_u64()?) }),
-        MAP => {
-            let version = Epoch(input.try_get_u64()?);
-            Verdict::Answered(Answer::Map { version, changed: get_bool(&mut input)? })
-        }
-        READ_ANSWER => Verdict::Answered(Answer::Read(get_read_answer(&mut input)?)),
-        WRITE_ANSWER => {
-            let facts = get_facts(&mut input)?;
-            let result = get_result(&mut input)?;
-            Verdict::Answered(Answer::Write(WriteAnswer { facts, result, stages: None }))
-        }
-        SCANNED => {
-            let (facts, guarantee) = (get_facts(&mut input)?, Guarantee::Linearizable);
-            let stretch = get_stretch(&mut input)?;
-            Verdict::Answered(Answer::Scanned(Box::new(Scanned { facts, guarantee, stretch })))
-        }
-        SCANNED_STALE => {
-            let (facts, guarantee) = (get_facts(&mut input)?, get_guarantee(&mut input)?);
-            let stretch = get_stretch(&mut input)?;
-            Verdict::Answered(Answer::Scanned(Box::new(Scanned { facts, guarantee, stretch })))
-        }
-        OUTPUTS => {
-            let facts = get_facts(&mut input)?;
-            let guarantee = get_guarantee(&mut input)?;
-            let outputs = get_outputs(&mut input)?;
-            Verdict::Answered(Answer::Outputs(OutputsAnswer { facts, guarantee, outputs }))
-        }
-        REFUSAL => Verdict::Failed(RequestError::NotApplied(get_refusal(&mut input)?)),
-        DOUBT => Verdict::Failed(RequestError::Unknown(get_doubt(&mut input)?)),
-        tag => return Err(DecodeError::UnknownTag { what: "verdict", tag }),
-    };
-    end(&input)?;
-    Ok(verdict)
+pub(super) fn decode_verdict(input: Bytes) -> Result<Verdict, DecodeError> {
+    Verdict::from_versioned(input, VERSION, "a verdict")
 }
 
 /// Takes a command of a client, which concerns a key, or one that does not.
-fn get_keyed(input: &mut Bytes, keyed: bool) -> Result<Command, DecodeError> {
-    let command = get_command(input)?;
+fn get_keyed(input: &mut impl Source, keyed: bool) -> Result<Command, DecodeError> {
+    let command = Command::get(input)?;
     if command.slot().is_some() == keyed {
         Ok(command)
     } else {
@@ -308,81 +120,134 @@ fn get_keyed(input: &mut Bytes, keyed: bool) -> Result<Command, DecodeError> {
     }
 }
 
-fn end(input: &Bytes) -> Result<(), DecodeError> {
-    match input.len() {
-        0 => Ok(()),
-        bytes => Err(DecodeError::Trailing { bytes }),
-    }
-}
-
-fn put_facts(out: &mut BytesMut, facts: &Facts) {
-    out.put_u32(facts.shard.0);
-    out.put_u32(facts.node.0);
-    put_option(out, facts.leader.map(|node| node.0.into()));
-    out.put_u64(facts.term.number);
-    out.put_u64(facts.term.leader.0);
-    out.put_u64(facts.applied.0);
-    out.put_u64(facts.log_time.0);
-    out.put_u64(facts.map_epoch.0);
-}
-
-fn get_facts(input: &mut Bytes) -> Result<Facts, DecodeError> {
-    Ok(Facts {
-        shard: ShardId(input.try_get_u32()?),
-        node: NodeId(input.try_get_u32()?),
-        leader: get_option(input)?.map(node).transpose()?,
-        term: Term { number: input.try_get_u64()?, leader: ReplicaId(input.try_get_u64()?) },
-        applied: Revision(input.try_get_u64()?),
-        log_time: LogTime(input.try_get_u64()?),
-        map_epoch: Epoch(input.try_get_u64()?),
-    })
-}
-
-fn node(number: u64) -> Result<NodeId, DecodeError> {
-    match u32::try_from(number) {
-        Ok(number) => Ok(NodeId(number)),
-        Err(_) => Err(DecodeError::OutOfBounds { what: "node id" }),
-    }
-}
-
-fn get_read_answer(input: &mut Bytes) -> Result<ReadAnswer, DecodeError> {
-    let facts = get_facts(input)?;
-    let guarantee = get_guarantee(input)?;
-    Ok(ReadAnswer { facts, guarantee, found: get_found(input)? })
-}
-
-fn put_found(out: &mut BytesMut, found: Option<&Found>) {
-    let Some(Found { held, revision, expires_in }) = found else { return out.put_u8(NOTHING) };
-    match held {
-        Held::Value(value) => {
-            out.put_u8(VALUE);
-            put_value(out, value);
-        }
-        Held::Collection(kind) => {
-            out.put_u8(COLLECTION);
-            out.put_u8(*kind as u8);
+impl Encode for Operation {
+    fn put(&self, out: &mut impl Sink) {
+        match self {
+            Self::Read { query: Query::Get(key), consistency } => (READ, consistency, key).put(out),
+            Self::Read { query: Query::Run(calls), consistency } => {
+                (QUERY, consistency, calls).put(out)
+            }
+            Self::Write(command) => (WRITE, command).put(out),
+            Self::Change { shard, command } => (CHANGE, shard, command).put(out),
+            Self::MapVersion => MAP_VERSION.put(out),
+            Self::Scan { shard, scan, consistency: stale @ Consistency::Stale { .. } } => {
+                (STALE_SCAN, shard, stale, scan).put(out)
+            }
+            Self::Scan { shard, scan, .. } => (SCAN, shard, scan).put(out),
         }
     }
-    out.put_u64(revision.0);
-    put_option(out, expires_in.map(|ttl| ttl.0));
 }
 
-fn get_found(input: &mut Bytes) -> Result<Option<Found>, DecodeError> {
-    let held = match input.try_get_u8()? {
-        NOTHING => return Ok(None),
-        VALUE => Held::Value(get_value(input)?),
-        COLLECTION => Held::Collection(Kind::get(input)?),
-        tag => return Err(DecodeError::UnknownTag { what: "value", tag }),
-    };
-    let revision = Revision(input.try_get_u64()?);
-    Ok(Some(Found { held, revision, expires_in: get_option(input)?.map(TtlMs) }))
+impl Decode for Operation {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        Ok(match input.read()? {
+            READ => Self::Read { consistency: input.read()?, query: Query::Get(input.read()?) },
+            QUERY => {
+                Self::Read { consistency: input.read()?, query: Query::Run(CALLS.get(input)?) }
+            }
+            WRITE => Self::Write(get_keyed(input, true)?),
+            CHANGE => Self::Change { shard: input.read()?, command: get_keyed(input, false)? },
+            MAP_VERSION => Self::MapVersion,
+            tag @ (SCAN | STALE_SCAN) => Self::Scan {
+                shard: input.read()?,
+                consistency: if tag == SCAN { Consistency::Linearizable } else { input.read()? },
+                scan: get_scan(input)?,
+            },
+            tag => return Err(DecodeError::UnknownTag { what: "operation", tag }),
+        })
+    }
+}
+
+impl Encode for Verdict {
+    fn put(&self, out: &mut impl Sink) {
+        match self {
+            Self::NotHere { leader } => {
+                NOT_HERE.put(out);
+                LEADER.put(leader, out);
+            }
+            // Routes are of clients: what nodes ask one another is carried out or not.
+            Self::Failed(RequestError::Elsewhere(_)) => Self::NotHere { leader: None }.put(out),
+            Self::Answered(Answer::Owned { epoch }) => (OWNED, epoch).put(out),
+            Self::Answered(Answer::Map { version, changed }) => (MAP, version, changed).put(out),
+            Self::Answered(Answer::Read(answer)) => (READ_ANSWER, answer).put(out),
+            Self::Answered(Answer::Outputs(answer)) => (OUTPUTS, answer).put(out),
+            Self::Answered(Answer::Scanned(it)) => {
+                if matches!(it.guarantee, Guarantee::Stale { .. }) {
+                    (SCANNED_STALE, &it.facts, it.guarantee, &it.stretch).put(out);
+                } else {
+                    (SCANNED, &it.facts, &it.stretch).put(out);
+                }
+            }
+            Self::Answered(Answer::Write(it)) => (WRITE_ANSWER, &it.facts, &it.result).put(out),
+            Self::Failed(RequestError::NotApplied(refusal)) => (REFUSAL, refusal).put(out),
+            Self::Failed(RequestError::Unknown(doubt)) => (DOUBT, doubt).put(out),
+        }
+    }
+}
+
+impl Decode for Verdict {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        Ok(match input.read()? {
+            NOT_HERE => Self::NotHere { leader: LEADER.get(input)? },
+            OWNED => Self::Answered(Answer::Owned { epoch: input.read()? }),
+            MAP => Self::Answered(Answer::Map { version: input.read()?, changed: input.read()? }),
+            READ_ANSWER => Self::Answered(Answer::Read(input.read()?)),
+            WRITE_ANSWER => {
+                let (facts, result) = input.read()?;
+                Self::Answered(Answer::Write(WriteAnswer { facts, result, stages: None }))
+            }
+            tag @ (SCANNED | SCANNED_STALE) => Self::Answered(Answer::Scanned(Box::new(Scanned {
+                facts: input.read()?,
+                guarantee: if tag == SCANNED { Guarantee::Linearizable } else { input.read()? },
+                stretch: input.read()?,
+            }))),
+            OUTPUTS => Self::Answered(Answer::Outputs(input.read()?)),
+            REFUSAL => Self::Failed(RequestError::NotApplied(input.read()?)),
+            DOUBT => Self::Failed(RequestError::Unknown(input.read()?)),
+            tag => return Err(DecodeError::UnknownTag { what: "verdict", tag }),
+        })
+    }
+}
+
+/// The leader's id travels as a `u64`.
+const LEADER: Optional<Via<NodeId, u64>> = Optional(Via(
+    |node| node.0.into(),
+    |id| id.try_into().map(NodeId).map_err(|_wide| DecodeError::OutOfBounds { what: "node id" }),
+));
+
+layout!(struct Facts { shard, node, leader: LEADER, term, applied, log_time, map_epoch });
+layout!(struct OutputsAnswer { facts, guarantee, outputs: call::OUTPUTS });
+layout!(struct ReadAnswer { facts, guarantee, found: FoundOrZero });
+layout!(struct Found { held, revision, expires_in: EXPIRES_IN });
+layout!(enum Held, "value" { 1 => Value(value), 2 => Collection(kind) });
+
+/// A zero byte, or a [`Found`], whose first byte is never zero.
+struct FoundOrZero;
+
+impl Format<Option<Found>> for FoundOrZero {
+    fn put(&self, found: &Option<Found>, out: &mut impl Sink) {
+        match found {
+            Some(found) => found.put(out),
+            None => 0_u8.put(out),
+        }
+    }
+
+    fn get(&self, input: &mut impl Source) -> Result<Option<Found>, DecodeError> {
+        if input.rest().starts_with(&[0]) {
+            input.skip(1).map(|()| None)
+        } else {
+            input.read().map(Some)
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     //! Every request and answer survives the wire, whole or not at all.
 
-    use super::super::api::{Consistency, Guarantee, WriteResult};
+    use bytes::BytesMut;
+
+    use super::super::api::{Consistency, Guarantee, Kind, WriteResult};
     use super::*;
     use crate::command::increment::Uncounted;
     use crate::command::transaction::{Aborted, Obstacle, StepResult, Transacted};
@@ -390,6 +255,7 @@ mod tests {
     use crate::data::zset::SortedSet;
     use crate::node::api::{Bound, Refusal, UnknownOutcome};
     use crate::shard::scan::{Listed, Scan, Stretch};
+    use crate::types::{Epoch, LogTime, ReplicaId, Revision, ShardId, Term, TtlMs};
 
     fn facts() -> Facts {
         Facts {

@@ -12,15 +12,15 @@
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout_at};
 
 use super::super::{Inner, Node};
+use crate::codec::{Decode, DecodeError, Encode, Format, LIST32, NODE_OR_ZERO, Source};
 use crate::limits;
 use crate::shard::leadership::TransferFailure;
 use crate::transport::exchange::{Eligibility, TransferCause};
 use crate::transport::frame::{Kind, Reason, Refused};
-use crate::transport::wire::{Malformed, end};
 use crate::types::{GroupId, NodeId, ShardId};
 
 const VERSION: u8 = 1;
@@ -263,82 +263,56 @@ impl Inner {
 }
 
 fn encode_request(to: NodeId, left: Duration) -> Bytes {
-    let mut out = BytesMut::new();
-    out.put_u8(VERSION);
-    out.put_u32(to.0);
-    out.put_u32(u32::try_from(left.as_millis()).unwrap_or(u32::MAX));
-    out.freeze()
+    (VERSION, to, u32::try_from(left.as_millis()).unwrap_or(u32::MAX)).to_bytes()
 }
 
-fn decode_request(mut input: Bytes) -> Result<(NodeId, Duration), Malformed> {
-    check_version(&mut input)?;
-    let to = NodeId(input.try_get_u32()?);
-    let left = Duration::from_millis(input.try_get_u32()?.into());
-    end(&input)?;
-    Ok((to, left))
-}
-
-fn check_version(input: &mut Bytes) -> Result<(), Malformed> {
-    match input.try_get_u8()? {
-        VERSION => Ok(()),
-        other => Err(Malformed(format!("a transfer of version {other}"))),
-    }
+fn decode_request(input: Bytes) -> Result<(NodeId, Duration), DecodeError> {
+    let (to, left_ms): (_, u32) = Decode::from_versioned(input, VERSION, "a transfer")?;
+    Ok((to, Duration::from_millis(left_ms.into())))
 }
 
 impl Verdict {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_u8(VERSION);
+        let mut body = BytesMut::new();
+        let out = &mut body;
+        VERSION.put(out);
         match self {
-            Self::Done => out.put_u8(0),
-            Self::NotHere => out.put_u8(1),
-            Self::Refused(Refusal::Joint) => out.put_u8(2),
+            Self::Done => 0_u8.put(out),
+            Self::NotHere => 1_u8.put(out),
+            Self::Refused(Refusal::Joint) => 2_u8.put(out),
             Self::Refused(Refusal::NotVoter { voters }) => {
-                out.put_u8(3);
-                out.put_u32(u32::try_from(voters.len()).expect("a cluster has few nodes"));
-                voters.iter().for_each(|voter| out.put_u32(voter.0));
+                3_u8.put(out);
+                LIST32.put(voters, out);
             }
-            Self::Refused(Refusal::Unreachable) => out.put_u8(4),
-            Self::Refused(Refusal::Lags { entries }) => {
-                out.put_u8(5);
-                out.put_u64(*entries);
-            }
-            Self::Refused(Refusal::Draining) => out.put_slice(&[6, Eligibility::Draining as u8]),
-            Self::Refused(Refusal::DiskFull) => out.put_slice(&[6, Eligibility::DiskFull as u8]),
-            Self::Refused(Refusal::JustStarted) => out.put_u8(7),
-            Self::TimedOut(leader) => {
-                out.put_u8(8);
-                out.put_u32(leader.map_or(0, |leader| leader.0));
-            }
+            Self::Refused(Refusal::Unreachable) => 4_u8.put(out),
+            Self::Refused(Refusal::Lags { entries }) => (5_u8, entries).put(out),
+            Self::Refused(Refusal::Draining) => (6_u8, Eligibility::Draining).put(out),
+            Self::Refused(Refusal::DiskFull) => (6_u8, Eligibility::DiskFull).put(out),
+            Self::Refused(Refusal::JustStarted) => 7_u8.put(out),
+            Self::TimedOut(leader) => (8_u8, leader.unwrap_or_default()).put(out),
         }
-        out.freeze()
+        body.freeze()
     }
 
-    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
-        check_version(&mut input)?;
-        let verdict = match input.try_get_u8()? {
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, DecodeError> {
+        input.version(VERSION, "a transfer")?;
+        let verdict = match input.read::<u8>()? {
             0 => Self::Done,
             1 => Self::NotHere,
             2 => Self::Refused(Refusal::Joint),
-            3 => {
-                let mut voters = Vec::new();
-                for _ in 0..input.try_get_u32()? {
-                    voters.push(NodeId(input.try_get_u32()?));
-                }
-                Self::Refused(Refusal::NotVoter { voters })
-            }
+            3 => Self::Refused(Refusal::NotVoter { voters: LIST32.get(&mut input)? }),
             4 => Self::Refused(Refusal::Unreachable),
-            5 => Self::Refused(Refusal::Lags { entries: input.try_get_u64()? }),
-            6 => match input.try_get_u8()? {
+            5 => Self::Refused(Refusal::Lags { entries: input.read()? }),
+            6 => match input.read::<u8>()? {
                 1 => Self::Refused(Refusal::Draining),
                 2 => Self::Refused(Refusal::DiskFull),
-                other => return Err(Malformed(format!("a standing of {other}"))),
+                other => return Err(DecodeError::Invalid(format!("a standing of {other}"))),
             },
             7 => Self::Refused(Refusal::JustStarted),
-            8 => Self::TimedOut(Some(NodeId(input.try_get_u32()?)).filter(|node| node.0 != 0)),
-            other => return Err(Malformed(format!("a verdict of kind {other}"))),
+            8 => Self::TimedOut(NODE_OR_ZERO.get(&mut input)?),
+            other => return Err(DecodeError::Invalid(format!("a verdict of kind {other}"))),
         };
-        end(&input)?;
+        input.end()?;
         Ok(verdict)
     }
 }

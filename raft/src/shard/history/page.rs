@@ -6,11 +6,11 @@
 //!   page     start cursor | end cursor | record ...
 //! ```
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 
+use crate::codec::{DecodeError, Encode, Sink, Source, layout};
 use crate::data::keyspace::event::{Effect, Event};
 use crate::limits;
-use crate::transport::wire::Malformed;
 use crate::types::{Key, LogPosition, Revision};
 
 /// Bytes of a record before its operation.
@@ -51,18 +51,9 @@ impl Cursor {
     pub(super) fn next(self) -> Self {
         Self { offset: self.offset.saturating_add(1), ..self }
     }
-
-    /// Encodes it.
-    pub fn put(self, out: &mut impl BufMut) {
-        out.put_u64(self.index);
-        out.put_u32(self.offset);
-    }
-
-    /// Decodes one.
-    pub fn take(bytes: &mut impl Buf) -> Result<Self, Malformed> {
-        Ok(Self { index: bytes.try_get_u64()?, offset: bytes.try_get_u32()? })
-    }
 }
+
+layout!(struct Cursor { index, offset });
 
 /// All matching events between two cursors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,13 +86,13 @@ impl Page {
         self.try_pop().expect("pages are validated when they are decoded")
     }
 
-    fn try_pop(&mut self) -> Result<Option<Event>, Malformed> {
+    fn try_pop(&mut self) -> Result<Option<Event>, DecodeError> {
         if self.is_empty() {
             return Ok(None);
         }
         let record = Record::take(&mut &self.records[..])?;
         if !(self.start..self.end).contains(&record.cursor) {
-            return Err(Malformed::new("an event out of order"));
+            return Err(DecodeError::invalid("an event out of order"));
         }
         let (event, length) = (record.event()?, record.bytes.len());
         self.start = record.cursor.next();
@@ -112,17 +103,16 @@ impl Page {
     /// Encodes it.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
-        self.start.put(&mut out);
-        self.end.put(&mut out);
-        out.put_slice(&self.records);
+        (self.start, self.end).put(&mut out);
+        out.extend_from_slice(&self.records);
         out.into()
     }
 
     /// Decodes and validates one.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, Malformed> {
-        let (start, end) = (Cursor::take(&mut bytes)?, Cursor::take(&mut bytes)?);
+    pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
+        let (start, end): (Cursor, Cursor) = bytes.read()?;
         if end < start {
-            return Err(Malformed::new("a page that ends before it starts"));
+            return Err(DecodeError::invalid("a page that ends before it starts"));
         }
         let page = Self { start, end, records: bytes };
         let mut unchecked = page.clone();
@@ -143,24 +133,27 @@ pub(super) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    pub(super) fn take(input: &mut &'a [u8]) -> Result<Self, Malformed> {
+    pub(super) fn take(input: &mut &'a [u8]) -> Result<Self, DecodeError> {
         let mut head = *input;
-        let (cursor, revision) = (Cursor::take(&mut head)?, Revision(head.try_get_u64()?));
-        let (effect, operation_bytes) = (head.try_get_u8()?, usize::from(head.try_get_u8()?));
-        let length = RECORD_HEAD_BYTES + operation_bytes + usize::from(head.try_get_u16()?);
-        let bytes = input.split_off(..length).ok_or_else(|| Malformed::new("a truncated event"))?;
+        let (cursor, revision, effect, operation_bytes, key_bytes): (_, _, _, u8, u16) =
+            head.read()?;
+        let operation_bytes = usize::from(operation_bytes);
+        let length = RECORD_HEAD_BYTES + operation_bytes + usize::from(key_bytes);
+        let bytes =
+            input.split_off(..length).ok_or_else(|| DecodeError::invalid("a truncated event"))?;
         let (operation, key) = bytes[RECORD_HEAD_BYTES..].split_at(operation_bytes);
         Ok(Self { cursor, revision, effect, operation, key, bytes })
     }
 
-    fn event(&self) -> Result<Event, Malformed> {
+    fn event(&self) -> Result<Event, DecodeError> {
         let key = Key::try_from(Bytes::copy_from_slice(self.key));
         let effect = EFFECTS.get(usize::from(self.effect));
         let operation = String::from_utf8(self.operation.to_vec());
         Ok(Event {
-            key: key.map_err(|error| Malformed(error.to_string()))?,
-            effect: *effect.ok_or_else(|| Malformed(format!("effect {}", self.effect)))?,
-            operation: operation.map_err(|error| Malformed(error.to_string()))?.into(),
+            key: key.map_err(|error| DecodeError::Invalid(error.to_string()))?,
+            effect: *effect
+                .ok_or_else(|| DecodeError::Invalid(format!("effect {}", self.effect)))?,
+            operation: operation.map_err(|error| DecodeError::Invalid(error.to_string()))?.into(),
             revision: self.revision,
         })
     }
@@ -172,11 +165,11 @@ pub(super) fn record_bytes(event: &Event) -> usize {
 
 pub(super) fn put_record(out: &mut Vec<u8>, cursor: Cursor, event: &Event) {
     let effect = (0..).zip(EFFECTS).find(|(_, effect)| *effect == event.effect);
-    cursor.put(out);
-    out.put_u64(event.revision.0);
-    out.put_u8(effect.expect("all effects are listed").0);
-    out.put_u8(u8::try_from(event.operation.len()).expect("names of operations are short"));
-    out.put_u16(u16::try_from(event.key.as_bytes().len()).expect("keys are bounded"));
-    out.put_slice(event.operation.as_bytes());
-    out.put_slice(event.key.as_bytes());
+    let effect: u8 = effect.expect("all effects are listed").0;
+    let operation_bytes =
+        u8::try_from(event.operation.len()).expect("names of operations are short");
+    (cursor, event.revision, effect, operation_bytes).put(out);
+    out.len16(event.key.as_bytes().len());
+    out.extend_from_slice(event.operation.as_bytes());
+    out.extend_from_slice(event.key.as_bytes());
 }

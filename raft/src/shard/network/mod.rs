@@ -51,15 +51,15 @@ use tokio::time::Instant;
 
 use super::read_index::ReadIndex;
 use super::rpc::messages::{
-    Message, check_target, decode_answer, decode_request, encode_answer, encode_request,
+    check_target, decode_answer, decode_request, encode_answer, encode_request,
 };
 use super::snapshot_data::SnapshotData;
 use super::types::{RaftVote, Types};
+use crate::codec::{Decode, DecodeError, Encode};
 use crate::runtime::watch;
 use crate::transport::Transport;
 use crate::transport::frame::{Kind, Reason, Refused};
 use crate::transport::link::{NoAnswer, NotSent, Waiting};
-use crate::transport::wire::Malformed;
 use crate::types::{GroupId, NodeId, ReplicaId, Vote};
 
 mod snapshot;
@@ -170,7 +170,7 @@ fn unanswered(error: NoAnswer) -> RPCError<Types> {
 }
 
 /// Says that an answer means nothing.
-fn malformed(error: Malformed) -> RPCError<Types> {
+fn malformed(error: DecodeError) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
@@ -205,7 +205,7 @@ impl Route {
                     "a replica has lost an entry that it had answered for"
                 );
                 (self.network.condemn)(self.to.node());
-                return Err(malformed(Malformed::new("a log that went back")));
+                return Err(malformed(DecodeError::invalid("a log that went back")));
             }
             Err(StreamAppendError::Conflict(_) | StreamAppendError::HigherVote(_)) => {}
         }
@@ -226,7 +226,7 @@ impl Route {
     }
 
     /// Sends a request and waits for its answer.
-    async fn ask<M: Message, A: Message>(
+    async fn ask<M: Encode, A: Decode>(
         &self,
         (kind, action): (Kind, RPCTypes),
         message: &M,
@@ -378,7 +378,7 @@ where
     answered(answer)
 }
 
-fn read<M: Message, SM>(raft: &Raft<Types, SM>, body: Bytes) -> Result<M, Refused>
+fn read<M: Decode, SM>(raft: &Raft<Types, SM>, body: Bytes) -> Result<M, Refused>
 where
     SM: RaftStateMachine<Types>,
 {
@@ -387,7 +387,7 @@ where
     Ok(message)
 }
 
-fn answered<M: Message>(answer: Result<M, RaftError<Types>>) -> Result<Bytes, Refused> {
+fn answered<M: Encode>(answer: Result<M, RaftError<Types>>) -> Result<Bytes, Refused> {
     match answer {
         Ok(message) => Ok(encode_answer(&message)),
         Err(error) => Err(Refused::new(Reason::Halted, error.to_string())),

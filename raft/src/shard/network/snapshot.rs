@@ -10,10 +10,11 @@ use openraft::raft::SnapshotResponse;
 use rand::RngExt;
 
 use super::{Route, malformed, unanswered, unreachable};
+use crate::codec::{Decode, Encode};
 use crate::limits::{CHUNK_ANSWER_TIMEOUT, CHUNKS_INFLIGHT_MAX, INSTALL_ANSWER_TIMEOUT};
 use crate::runtime;
 use crate::shard::rpc::messages::{
-    Message, SnapshotBegin, SnapshotChunk, SnapshotFinish, decode_answer, encode_request,
+    SnapshotBegin, SnapshotChunk, SnapshotFinish, decode_answer, encode_request,
 };
 use crate::shard::snapshot_data::SnapshotData;
 use crate::shard::types::{RaftVote, Types};
@@ -51,13 +52,13 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    fn ask<M: Message>(&self, kind: Kind, message: &M) -> Result<Waiting, RPCError<Types>> {
+    fn ask<M: Encode>(&self, kind: Kind, message: &M) -> Result<Waiting, RPCError<Types>> {
         let body = encode_request(self.route.to, message);
         let sent = self.link.request(kind, self.route.network.group, body);
         sent.map_err(|error| unreachable(&error))
     }
 
-    async fn answer<A: Message>(
+    async fn answer<A: Decode>(
         &self,
         waiting: Waiting,
         patience: Duration,

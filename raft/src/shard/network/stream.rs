@@ -43,6 +43,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::{Item, Moment, Route, malformed, unanswered, unreachable};
+use crate::codec::DecodeError;
 use crate::limits::{
     APPEND_ANSWER_TIMEOUT, APPEND_BYTES_MAX, APPENDS_DELAY_MAX, APPENDS_INFLIGHT_BYTES_MAX,
     APPENDS_INFLIGHT_MAX, COMMIT_HOLD,
@@ -52,7 +53,6 @@ use crate::shard::rpc::messages::{decode_answer, encode_request};
 use crate::shard::types::{self, RaftLogId, Types};
 use crate::transport::frame::Kind;
 use crate::transport::link::{NotSent, Waiting};
-use crate::transport::wire::Malformed;
 use crate::types::{ReplicaId, Vote};
 
 /// How long a request waits before it tries a full queue again.
@@ -295,7 +295,7 @@ impl Request {
         let answer: AppendEntriesResponse<Types> = decode_answer(body).map_err(malformed)?;
         if answer.is_conflict() && self.before.is_none() {
             let what = "a conflict with entries that nothing comes before";
-            return Err(malformed(Malformed::new(what)));
+            return Err(malformed(DecodeError::invalid(what)));
         }
         Ok(answer.into_stream_result(self.before, self.last))
     }

@@ -27,14 +27,17 @@
 
 use std::collections::BTreeSet;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf};
 
-use super::types::{EncodedEntry, RaftEntry, RaftLogId, RaftMembership, Types, log_id, position};
+use super::types::{
+    EncodedEntry, RaftEntry, RaftLogId, RaftMembership, RaftVote, Types, log_id, position,
+    raft_vote, vote,
+};
+use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use crate::snapshot::Manifest;
-use crate::transport::wire::{Malformed, end, take_flag};
-use crate::types::{LogPosition, ReplicaId, Term};
+use crate::types::LogPosition;
 
 pub mod messages;
 
@@ -53,28 +56,14 @@ pub enum PayloadKind {
     Membership = 2,
 }
 
-impl PayloadKind {
-    /// Returns the kind with this number, if there is one.
-    pub fn from_tag(tag: u8) -> Result<Self, Malformed> {
-        match tag {
-            0 => Ok(Self::Blank),
-            1 => Ok(Self::Commands),
-            2 => Ok(Self::Membership),
-            other => Err(Malformed(format!("an entry of kind {other}"))),
-        }
-    }
-}
+layout!(enum PayloadKind as u8, "payload", [Self::Blank, Self::Commands, Self::Membership]);
 
 /// Takes an entry apart: where it stands, what it holds, and that in bytes.
 pub fn split_entry(entry: &RaftEntry) -> (LogPosition, PayloadKind, Bytes) {
     let (kind, bytes) = match &entry.payload {
         EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()),
         EntryPayload::Normal(commands) => (PayloadKind::Commands, commands.0.clone()),
-        EntryPayload::Membership(membership) => {
-            let mut buffer = BytesMut::new();
-            put_membership(&mut buffer, membership);
-            (PayloadKind::Membership, buffer.freeze())
-        }
+        EntryPayload::Membership(membership) => (PayloadKind::Membership, membership.to_bytes()),
     };
     (position(&entry.log_id), kind, bytes)
 }
@@ -83,114 +72,106 @@ pub fn split_entry(entry: &RaftEntry) -> (LogPosition, PayloadKind, Bytes) {
 pub fn join_entry(
     position: LogPosition,
     kind: PayloadKind,
-    mut bytes: Bytes,
-) -> Result<RaftEntry, Malformed> {
+    bytes: Bytes,
+) -> Result<RaftEntry, DecodeError> {
     let payload = match kind {
-        PayloadKind::Blank => {
-            end(&bytes)?;
-            EntryPayload::Blank
-        }
+        PayloadKind::Blank => bytes.end().map(|()| EntryPayload::Blank)?,
         PayloadKind::Commands => EntryPayload::Normal(EncodedEntry(bytes)),
-        PayloadKind::Membership => {
-            let membership = get_membership(&mut bytes)?;
-            end(&bytes)?;
-            EntryPayload::Membership(membership)
-        }
+        PayloadKind::Membership => EntryPayload::Membership(RaftMembership::from_bytes(bytes)?),
     };
     Ok(RaftEntry { log_id: log_id(position), payload })
 }
 
-/// Writes a membership.
-pub fn put_membership(buffer: &mut BytesMut, membership: &RaftMembership) {
-    let configs = membership.get_joint_config();
-    buffer.put_u8(u8::try_from(configs.len()).expect("a membership joins two configurations"));
-    for config in configs {
-        put_ids(buffer, config.iter().copied());
-    }
-    put_ids(buffer, membership.nodes().map(|(id, _node)| *id));
-}
-
-/// Reads what [`put_membership`] wrote.
-pub fn get_membership(bytes: &mut Bytes) -> Result<RaftMembership, Malformed> {
-    let mut configs = Vec::new();
-    for _ in 0..bytes.try_get_u8()? {
-        configs.push(get_ids(bytes)?);
-    }
-    let nodes = get_ids(bytes)?;
-    RaftMembership::new(configs, nodes).map_err(|error| Malformed(error.to_string()))
-}
-
-/// Writes a membership and the entry that set it: the form in snapshots' manifests.
-pub fn put_stored_membership(buffer: &mut BytesMut, stored: &RaftStoredMembership) {
-    put_opt_log_id(buffer, stored.log_id().as_ref());
-    put_membership(buffer, stored.membership());
-}
-
-/// Reads what [`put_stored_membership`] wrote.
-pub fn get_stored_membership(bytes: &mut Bytes) -> Result<RaftStoredMembership, Malformed> {
-    let log_id = get_opt_log_id(bytes)?;
-    Ok(RaftStoredMembership::new(log_id, get_membership(bytes)?))
-}
-
 /// Returns what openraft wants to know of a snapshot.
-pub fn snapshot_meta(manifest: &Manifest) -> Result<SnapshotMetaOf<Types>, Malformed> {
-    let mut bytes = manifest.membership.clone();
-    let last_membership = get_stored_membership(&mut bytes)?;
-    end(&bytes)?;
+pub fn snapshot_meta(manifest: &Manifest) -> Result<SnapshotMetaOf<Types>, DecodeError> {
+    let last_membership = RaftStoredMembership::from_bytes(manifest.membership.clone())?;
     Ok(SnapshotMetaOf::<Types> { last_log_id: Some(log_id(manifest.position)), last_membership })
 }
 
-/// Writes a log position.
-pub fn put_position(buffer: &mut BytesMut, position: LogPosition) {
-    put_term(buffer, position.term);
-    buffer.put_u64(position.index);
-}
-
-/// Reads what [`put_position`] wrote.
-pub fn get_position(bytes: &mut Bytes) -> Result<LogPosition, Malformed> {
-    Ok(LogPosition { term: get_term(bytes)?, index: bytes.try_get_u64()? })
-}
-
-fn put_term(buffer: &mut BytesMut, term: Term) {
-    buffer.put_u64(term.number);
-    buffer.put_u64(term.leader.0);
-}
-
-fn get_term(bytes: &mut Bytes) -> Result<Term, Malformed> {
-    Ok(Term { number: bytes.try_get_u64()?, leader: ReplicaId(bytes.try_get_u64()?) })
-}
-
-fn put_opt_log_id(buffer: &mut BytesMut, id: Option<&RaftLogId>) {
-    buffer.put_u8(u8::from(id.is_some()));
-    if let Some(id) = id {
-        put_position(buffer, position(id));
+impl Encode for RaftLogId {
+    fn put(&self, out: &mut impl Sink) {
+        position(self).put(out);
     }
 }
 
-fn get_opt_log_id(bytes: &mut Bytes) -> Result<Option<RaftLogId>, Malformed> {
-    take_flag(bytes)?.then(|| Ok(log_id(get_position(bytes)?))).transpose()
-}
-
-fn put_ids(buffer: &mut BytesMut, ids: impl Iterator<Item = u64>) {
-    let ids: Vec<u64> = ids.collect();
-    buffer.put_u16(u16::try_from(ids.len()).expect("a group has few replicas"));
-    ids.into_iter().for_each(|id| buffer.put_u64(id));
-}
-
-fn get_ids(bytes: &mut Bytes) -> Result<BTreeSet<u64>, Malformed> {
-    let count = usize::from(bytes.try_get_u16()?);
-    let mut ids = BTreeSet::new();
-    for _ in 0..count {
-        ids.insert(bytes.try_get_u64()?);
+impl Decode for RaftLogId {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        input.read().map(log_id)
     }
+}
+
+impl Encode for RaftVote {
+    fn put(&self, out: &mut impl Sink) {
+        vote(self).put(out);
+    }
+}
+
+impl Decode for RaftVote {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        input.read().map(raft_vote)
+    }
+}
+
+impl Encode for RaftEntry {
+    fn put(&self, out: &mut impl Sink) {
+        self.log_id.put(out);
+        match &self.payload {
+            EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()).put(out),
+            EntryPayload::Normal(commands) => (PayloadKind::Commands, &commands.0).put(out),
+            EntryPayload::Membership(members) => {
+                (PayloadKind::Membership, members.to_bytes()).put(out)
+            }
+        }
+    }
+}
+
+impl Decode for RaftEntry {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        join_entry(input.read()?, input.read()?, input.read()?)
+    }
+}
+
+impl Encode for RaftMembership {
+    fn put(&self, out: &mut impl Sink) {
+        let configs = self.get_joint_config();
+        u8::try_from(configs.len()).expect("a membership joins two configurations").put(out);
+        configs.iter().for_each(|config| config.put(out));
+        self.nodes().map(|(id, _node)| id).collect::<Vec<_>>().put(out);
+    }
+}
+
+impl Decode for RaftMembership {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let configs = (0..input.read::<u8>()?).map(|_| get_ids(input)).collect::<Result<_, _>>()?;
+        Self::new(configs, get_ids(input)?).map_err(|error| DecodeError::invalid(error.to_string()))
+    }
+}
+
+/// The form in snapshots' manifests.
+impl Encode for RaftStoredMembership {
+    fn put(&self, out: &mut impl Sink) {
+        (self.log_id(), self.membership()).put(out);
+    }
+}
+
+impl Decode for RaftStoredMembership {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        Ok(Self::new(input.read()?, input.read()?))
+    }
+}
+
+fn get_ids(input: &mut impl Source) -> Result<BTreeSet<u64>, DecodeError> {
+    let count = usize::from(input.read::<u16>()?);
+    let ids: BTreeSet<u64> = input.items(count)?;
     if ids.len() < count {
-        return Err(Malformed::new("a replica twice in a membership"));
+        return Err(DecodeError::invalid("a replica twice in a membership"));
     }
     Ok(ids)
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::{BufMut, BytesMut};
     use openraft::raft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -199,9 +180,7 @@ mod tests {
 
     use super::messages::*;
     use super::*;
-    use crate::shard::types::RaftVote;
-    use crate::shard::types::raft_vote;
-    use crate::types::{GroupId, NodeId, ShardId, Vote};
+    use crate::types::{GroupId, NodeId, ReplicaId, ShardId, Term, Vote};
 
     const TO: ReplicaId = ReplicaId(2 << 32 | 1);
 
@@ -245,7 +224,7 @@ mod tests {
     fn manifest() -> Manifest {
         let mut membership = BytesMut::new();
         let stored = RaftStoredMembership::new(Some(id(4, 2, 6)), joint());
-        put_stored_membership(&mut membership, &stored);
+        stored.put(&mut membership);
         Manifest {
             group: GroupId::first(ShardId(1)),
             position: position(&id(5, 1, 9)),
@@ -257,7 +236,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_request<M: Message + std::fmt::Debug>(message: &M) {
+    fn check_request<M: Encode + Decode + std::fmt::Debug>(message: &M) {
         let (to, again) = decode_request::<M>(encode_request(TO, message)).unwrap();
         assert_eq!(to, TO);
         // Not every message of openraft's can be compared.
@@ -265,7 +244,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_answer<M: Message + std::fmt::Debug>(message: &M) {
+    fn check_answer<M: Encode + Decode + std::fmt::Debug>(message: &M) {
         let bytes = encode_answer(message);
         let again = decode_answer::<M>(bytes.clone()).unwrap();
         assert_eq!(format!("{again:?}"), format!("{message:?}"));
@@ -385,11 +364,11 @@ mod tests {
     #[test]
     fn impossible_memberships_are_refused() {
         let twice = [1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1];
-        get_membership(&mut Bytes::copy_from_slice(&twice)).unwrap_err();
+        RaftMembership::get(&mut Bytes::copy_from_slice(&twice)).unwrap_err();
         let no_voters = [1, 0, 0, 0, 0];
-        get_membership(&mut Bytes::copy_from_slice(&no_voters)).unwrap_err();
+        RaftMembership::get(&mut Bytes::copy_from_slice(&no_voters)).unwrap_err();
         let voter_without_node = [1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0];
-        get_membership(&mut Bytes::copy_from_slice(&voter_without_node)).unwrap_err();
+        RaftMembership::get(&mut Bytes::copy_from_slice(&voter_without_node)).unwrap_err();
         let blank_with_bytes = join_entry(LogPosition::default(), PayloadKind::Blank, "x".into());
         blank_with_bytes.unwrap_err();
     }
@@ -401,8 +380,8 @@ mod tests {
         assert_eq!(meta.last_membership, RaftStoredMembership::new(Some(id(4, 2, 6)), joint()));
         // What a state that has seen no membership writes.
         let mut bytes = BytesMut::new();
-        put_stored_membership(&mut bytes, &RaftStoredMembership::default());
-        let none = get_stored_membership(&mut bytes.freeze()).unwrap();
+        RaftStoredMembership::default().put(&mut bytes);
+        let none = RaftStoredMembership::get(&mut bytes.freeze()).unwrap();
         assert_eq!(none, RaftStoredMembership::default());
     }
 
@@ -417,7 +396,7 @@ mod tests {
         drop(decode_answer::<VoteResponse<Types>>(bytes.clone()));
         drop(decode_answer::<TransferLeaderResponse<Types>>(bytes.clone()));
         drop(decode_answer::<SnapshotResponse<Types>>(bytes.clone()));
-        drop(get_stored_membership(&mut bytes.clone()));
+        drop(RaftStoredMembership::get(&mut bytes.clone()));
     }
 
     proptest! {

@@ -19,14 +19,14 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use openraft::storage::Snapshot;
 
 use super::content::{Content, Membership};
-use super::rpc::{get_stored_membership, put_stored_membership, snapshot_meta};
+use super::rpc::snapshot_meta;
 use super::snapshot_data::SnapshotData;
 use super::types::Types;
-use crate::command::codec::DecodeError;
+use crate::codec::{DecodeError, Encode, Source};
 use crate::limits;
 use crate::mutant::Mutant;
 use crate::snapshot::{
@@ -404,7 +404,7 @@ fn damaged(manifest: &Manifest, what: String) -> SnapshotError {
 }
 
 fn membership(manifest: &Manifest) -> io::Result<Membership> {
-    get_stored_membership(&mut manifest.membership.clone()).map_err(io::Error::other)
+    manifest.membership.clone().read().map_err(io::Error::other)
 }
 
 /// Writes and publishes the snapshot of `group` at `position`. Returns whether it was read back as well.
@@ -426,9 +426,7 @@ fn write(
             pause();
         }
     }
-    let mut membership = BytesMut::new();
-    put_stored_membership(&mut membership, &content.membership);
-    let manifest = tally.manifest(group, position, membership.freeze());
+    let manifest = tally.manifest(group, position, content.membership.to_bytes());
     let is_checked = writer.publish(&manifest)?;
     Ok((manifest, is_checked))
 }
@@ -451,7 +449,6 @@ mod tests {
     use crate::disk::{Disk, SimDisk};
     use crate::runtime::{self, Task};
     use crate::shard::compaction::SnapshotQueue;
-    use crate::shard::rpc::put_stored_membership;
     use crate::snapshot::PlainSnapshots;
     use crate::types::{Boot, DirectoryId, NodeId, ReplicaId, ShardId, Term, Vote};
     use crate::wal::{self, LogEntry, Payload, Place, Start, StoredLog, WalConfig};
@@ -520,7 +517,7 @@ mod tests {
             tally.add(chunk);
             writer.chunk(chunk).expect("there is room");
             let mut membership = BytesMut::new();
-            put_stored_membership(&mut membership, &Membership::default());
+            Membership::default().put(&mut membership);
             let manifest = tally.manifest(GROUP, at(index), membership.freeze());
             writer.publish(&manifest).expect("there is room");
         }

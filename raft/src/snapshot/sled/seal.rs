@@ -12,9 +12,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::codec::{Encode, Envelope, Source};
 use crate::disk::{Disk, DiskFile};
 use crate::limits::SNAPSHOT_COPY_BYTES;
 use crate::snapshot::ReadFailure;
@@ -22,8 +23,8 @@ use crate::snapshot::folder::read_file;
 
 /// The name of the file that holds the seal.
 pub(super) const SEAL: &str = "seal";
-const MAGIC: &[u8; 8] = b"sfsnseal";
 const VERSION: u16 = 1;
+const ENVELOPE: Envelope = Envelope { name: "seal", magic: *b"sfsnseal", version: VERSION };
 const BYTES: usize = 30;
 
 /// Seals the closed database in `directory`, and makes all of it durable. Returns the hash.
@@ -178,29 +179,16 @@ fn within<'a>(directory: &Path, path: &'a Path) -> &'a Path {
     path.strip_prefix(directory).expect("it was found below")
 }
 
-fn encode(hash: u128) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(BYTES);
-    bytes.put_slice(MAGIC);
-    bytes.put_u16(VERSION);
-    bytes.put_u128(hash);
-    bytes.put_u32(crc32fast::hash(&bytes));
-    bytes
+fn encode(hash: u128) -> Bytes {
+    ENVELOPE.wrap(|out| hash.put(out))
 }
 
-fn decode(mut bytes: Bytes) -> Result<u128, ReadFailure> {
-    let damaged = || ReadFailure::Damaged("its seal is damaged".to_owned());
-    let crc_at = bytes.len().checked_sub(4).ok_or_else(damaged)?;
-    let crc = bytes.split_off(crc_at).get_u32();
-    if crc != crc32fast::hash(&bytes) || !bytes.starts_with(MAGIC) {
-        return Err(damaged());
+fn decode(bytes: Bytes) -> Result<u128, ReadFailure> {
+    let damaged = |why| ReadFailure::Damaged(format!("its seal is damaged: {why}"));
+    let (version, mut body) = ENVELOPE.open(bytes).map_err(damaged)?;
+    if version != VERSION {
+        let what = format!("the seal has version {version}; this program knows {VERSION}");
+        return Err(io::Error::new(io::ErrorKind::Unsupported, what).into());
     }
-    bytes.advance(MAGIC.len());
-    match bytes.try_get_u16() {
-        Ok(VERSION) => bytes.try_get_u128().map_err(|_short| damaged()),
-        Ok(version) => {
-            let what = format!("the seal has version {version}; this program knows {VERSION}");
-            Err(io::Error::new(io::ErrorKind::Unsupported, what).into())
-        }
-        Err(_short) => Err(damaged()),
-    }
+    body.read().map_err(damaged)
 }

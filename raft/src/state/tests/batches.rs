@@ -2,7 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::command::call::{Batch, Call, DEPTH_MAX, Output, get_outputs, put_outputs};
+use crate::codec::{Decode, Encode, Format};
+use crate::command::call::{Batch, Call, DEPTH_MAX, OUTPUTS, Output};
 use crate::command::{Command, Entry};
 use crate::data::Operation;
 use crate::limits;
@@ -27,7 +28,7 @@ fn batches_and_their_answers_keep_their_bytes() {
         Batch { watched, output_bytes_max: 9, looks_max: 5, seed: 3, calls, script_rights: None };
     let mut out = BytesMut::new();
     batch.put(&mut out);
-    assert_eq!(out.len(), batch.bytes());
+    assert_eq!(out.len(), batch.encoded_len());
     let golden = "\\x00\\x01\\x00\\x01k\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x07\\x00\\x00\\x00\\t\
         \\x00\\x00\\x00\\x05\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x03\
         \\x00\\x02\\x00\\x12\\x00\\x02\\x00\\x00\\x00\\x01k\\x00\\x00\\x00\\x01v\
@@ -52,8 +53,8 @@ fn batches_and_their_answers_keep_their_bytes() {
     ];
     for outputs in [None, Some(outputs)] {
         let mut out = BytesMut::new();
-        put_outputs(&mut out, outputs.as_deref());
-        assert_eq!(get_outputs(&mut out.freeze()), Ok(outputs));
+        OUTPUTS.put(&outputs, &mut out);
+        assert_eq!(OUTPUTS.get(&mut out.freeze()), Ok(outputs));
     }
     let deep = (0..=DEPTH_MAX).fold(Output::Nil, |inner, _| Output::List(vec![inner]));
     let mut out = BytesMut::new();

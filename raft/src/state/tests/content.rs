@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::codec::DecodeError;
 use crate::command::call::{Batch, Call};
-use crate::command::codec::DecodeError;
 use crate::command::codec::tests::{key, slots, unhex, value};
 use crate::command::eviction::{Eviction, Policy};
 use crate::command::membership::{Decision, Request};
@@ -304,7 +304,7 @@ fn check_refused(bytes: &[u8], error: LoadError) {
 #[test]
 fn what_is_no_content_is_refused() {
     let two = "0000000000000002";
-    let version = DecodeError::UnknownVersion { found: 8, known: 7 };
+    let version = DecodeError::UnknownVersion { what: "a snapshot", found: 8, known: 7 };
     check_refused(&[8], version.into());
     check_refused(&small_with(two, &[SMALL_B, SMALL_AB]), LoadError::Disorder);
     check_refused(&small_with(two, &[SMALL_B, SMALL_B]), LoadError::Disorder);
@@ -316,7 +316,7 @@ fn what_is_no_content_is_refused() {
     let (found, applied) = (Revision(4), Revision(3));
     check_refused(&small_with(two, &[future]), LoadError::FromTheFuture { found, applied });
     let long = "0000000000000001 00 0001 62 00100001";
-    let value = DecodeError::OutOfBounds { what: "value" };
+    let value = DecodeError::TooLarge { what: "value", found: 0x10_0001, max: 0x10_0000 };
     check_refused(&small_with(two, &[long]), value.into());
 }
 

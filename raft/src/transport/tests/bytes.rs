@@ -9,6 +9,7 @@ use super::super::exchange::{Eligibility, LeaderTransfer, ReplicaFacts, Transfer
 use super::super::frame::Frame;
 use super::super::handshake::Refusing;
 use super::*;
+use crate::codec::{Decode, Encode};
 use crate::types::{Boot, LogTime, ReplicaId, Role};
 
 fn hex(bytes: &[u8]) -> String {

@@ -14,7 +14,10 @@ use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord
 use crate::command::transaction::{
     Aborted, Check, Got, Obstacle, Step, StepResult, Test, Transacted, Transaction,
 };
-use crate::types::{ClusterId, GroupId, NodeId, OperationId, ReplicaId, ShardId, Slot, TtlMs};
+use crate::types::{
+    ClusterId, Epoch, GroupId, Key, LogTime, NodeId, OperationId, ReplicaId, Revision, ShardId,
+    Slot, TtlMs, Value,
+};
 
 pub(crate) mod any;
 
@@ -39,15 +42,13 @@ pub(crate) fn unhex(text: &str) -> Bytes {
 }
 
 fn encoded(command: &Command) -> Bytes {
-    let mut out = BytesMut::new();
-    put_command(&mut out, command);
-    out.freeze()
+    command.to_bytes()
 }
 
 #[track_caller]
 fn check_command(command: &Command, golden: &str) {
     assert_eq!(encoded(command), unhex(golden));
-    assert_eq!(get_command(&mut unhex(golden)).as_ref(), Ok(command));
+    assert_eq!(Command::get(&mut unhex(golden)).as_ref(), Ok(command));
     assert_eq!(command_bytes(command), unhex(golden).len());
 }
 
@@ -56,9 +57,9 @@ fn check_reply(result: CommandResult, golden: &str) {
     let reply = Reply { result, applied: Revision(7), log_time: LogTime(9) };
     let golden = unhex(&format!("{golden} 0000000000000007 0000000000000009"));
     let mut out = BytesMut::new();
-    put_reply(&mut out, &reply);
+    reply.put(&mut out);
     assert_eq!(out, golden);
-    assert_eq!(get_reply(&mut golden.clone()), Ok(reply));
+    assert_eq!(Reply::get(&mut golden.clone()), Ok(reply));
 }
 
 fn put(ttl: Option<u64>, condition: Condition) -> Command {
@@ -327,8 +328,8 @@ const HEADER: &str = "01 0000000000000001 00000002";
 
 #[test]
 fn unknown_versions_and_tags_are_refused() {
-    check_refused("04", DecodeError::UnknownVersion { found: 4, known: 3 });
-    check_refused("00", DecodeError::UnknownVersion { found: 0, known: 3 });
+    check_refused("04", DecodeError::UnknownVersion { what: "an entry", found: 4, known: 3 });
+    check_refused("00", DecodeError::UnknownVersion { what: "an entry", found: 0, known: 3 });
     let refused = |rest: &str, what, tag| {
         check_refused(&format!("{HEADER} 0001 {rest}"), DecodeError::UnknownTag { what, tag });
     };
@@ -341,11 +342,11 @@ fn unknown_versions_and_tags_are_refused() {
     refused("01 00 02", "flag", 2);
     refused("05 00 0001 6b 0000000000000001 0000000000000000 00 00 03", "life", 3);
     assert_eq!(
-        get_reply(&mut unhex("0d")),
+        Reply::get(&mut unhex("0d")),
         Err(DecodeError::UnknownTag { what: "result", tag: 13 })
     );
     assert_eq!(
-        get_reply(&mut unhex("08 04")),
+        Reply::get(&mut unhex("08 04")),
         Err(DecodeError::UnknownTag { what: "reason", tag: 4 })
     );
 }
@@ -358,7 +359,8 @@ fn trailing_bytes_are_refused() {
 #[test]
 fn what_is_out_of_bounds_is_refused() {
     let refused = |rest: &str, what| {
-        check_refused(&format!("{HEADER} {rest}"), DecodeError::OutOfBounds { what });
+        let error = decode(&unhex(&format!("{HEADER} {rest}"))).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("a {what} is out of bounds")), "{error}");
     };
     refused("0401", "number of commands");
     refused("0001 02 00 0000", "key");
@@ -382,7 +384,8 @@ fn what_is_out_of_bounds_is_refused() {
     let bootstrap = "0001 04 01 00000000000000000000000000000007";
     refused(&format!("{bootstrap} 0065"), "number of nodes");
     refused(&format!("{bootstrap} 0001 00000001 0401"), "text");
-    refused(&format!("{bootstrap} 0001 00000001 0001 ff 0000"), "text");
+    let error = decode(&unhex(&format!("{HEADER} {bootstrap} 0001 00000001 0001 ff 0000")));
+    assert!(error.unwrap_err().to_string().starts_with("a text is not UTF-8"));
     let node = |id| format!("0000000{id} 0000 0000");
     refused(&format!("{bootstrap} 0002 {} {}", node(2), node(2)), "order of nodes");
     refused(&format!("{bootstrap} 0000 0102"), "number of shards");
@@ -439,7 +442,7 @@ fn the_largest_command_fits_in_an_entry() {
 }
 
 #[test]
-#[should_panic(expected = "slots out of order")]
+#[should_panic(expected = "a slot range is out of bounds")]
 fn slots_out_of_order_are_our_own_mistake() {
     encoded(&Command::Own { slots: slots(&[(5, 6), (7, 8)]), epoch: Epoch(1) });
 }
@@ -471,9 +474,9 @@ proptest! {
     #[test]
     fn replies_survive_their_bytes(reply in any_reply()) {
         let mut out = BytesMut::new();
-        put_reply(&mut out, &reply);
+        reply.put(&mut out);
         let mut bytes = out.freeze();
-        prop_assert_eq!(get_reply(&mut bytes), Ok(reply));
+        prop_assert_eq!(Reply::get(&mut bytes), Ok(reply));
         prop_assert!(bytes.is_empty());
     }
 

@@ -14,11 +14,12 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Interest;
+use crate::codec::{DecodeError, Source};
 use crate::data::keyspace::event::{Event, KEYEVENT_PREFIX, KEYSPACE_PREFIX};
 use crate::limits;
 use crate::node::feed::{Item, Watch};
@@ -26,7 +27,6 @@ use crate::node::{Inner, Node};
 use crate::runtime::watch;
 use crate::transport::frame::{Kind, Refused};
 use crate::transport::peer::Peer;
-use crate::transport::wire::Malformed;
 use crate::types::{GroupId, ShardId};
 
 mod flags;
@@ -52,9 +52,10 @@ impl Setting {
         [&self.version.to_be_bytes(), self.flags.to_string().as_bytes()].concat().into()
     }
 
-    fn decode(mut body: Bytes) -> Result<Self, Malformed> {
-        let version = body.try_get_u64()?;
-        let flags = NotifyFlags::parse(&body).map_err(|error| Malformed(error.to_string()))?;
+    fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
+        let version = body.read()?;
+        let flags =
+            NotifyFlags::parse(&body).map_err(|error| DecodeError::Invalid(error.to_string()))?;
         Ok(Self { version, flags })
     }
 }

@@ -1,8 +1,9 @@
 //! Snapshots on their way to a follower.
 
 use super::*;
+use crate::codec::Encode;
+use crate::shard::rpc;
 use crate::shard::rpc::messages::{SnapshotBegin, SnapshotChunk, SnapshotFinish};
-use crate::shard::rpc::{self, put_stored_membership};
 use crate::snapshot::{Manifest, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Thread};
 
 /// A snapshot whose chunks say their numbers.
@@ -64,7 +65,7 @@ impl Snapshots for Numbers {
 
 fn snapshot(damaged: bool) -> SnapshotOf<Types, SnapshotData> {
     let mut membership = bytes::BytesMut::new();
-    put_stored_membership(&mut membership, &rpc::RaftStoredMembership::default());
+    rpc::RaftStoredMembership::default().put(&mut membership);
     let manifest = Manifest {
         group: GROUP,
         position: LogPosition { term: Term { number: 5, leader: LEADER }, index: 9 },

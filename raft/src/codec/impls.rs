@@ -1,0 +1,222 @@
+//! The default encodings of standard types and of [`crate::types`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Decode, DecodeError, Encode, Sink, Source, layout};
+use crate::limits;
+use crate::types::{
+    Boot, ClusterId, DirectoryId, Epoch, GroupId, Key, LogPosition, LogTime, NodeId, OperationId,
+    Release, ReplicaId, Revision, Role, Sequence, ShardId, Slot, Term, TtlMs, Value, Vote,
+};
+
+const _: () = assert!(limits::KEY_BYTES_MAX <= u16::MAX as usize);
+const _: () = assert!(limits::VALUE_BYTES_MAX <= u32::MAX as usize);
+
+/// Implements both traits from two expressions. Type parameters must have an encoding themselves.
+macro_rules! encoding {
+    ($(<$($param:ident),+>)? for $type:ty, |$this:pat_param, $out:ident| $put:expr, |$input:ident| $get:expr) => {
+        impl$(<$($param: Encode),+>)? Encode for $type {
+            #[inline]
+            fn put(&self, $out: &mut impl Sink) {
+                let $this = self;
+                $put;
+            }
+        }
+
+        impl$(<$($param: Decode),+>)? Decode for $type {
+            #[inline]
+            fn get($input: &mut impl Source) -> Result<Self, DecodeError> {
+                $get
+            }
+        }
+    };
+}
+
+macro_rules! integers {
+    ($($type:ty),+) => {$(
+        impl Encode for $type {
+            #[inline]
+            fn put(&self, out: &mut impl Sink) {
+                put_ordered(out, self.to_le_bytes(), self.to_be_bytes());
+            }
+        }
+
+        impl Decode for $type {
+            #[inline]
+            fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+                get_ordered(input, Self::from_le_bytes, Self::from_be_bytes)
+            }
+        }
+    )+};
+}
+
+#[inline]
+fn put_ordered<S: Sink, const N: usize>(out: &mut S, little: [u8; N], big: [u8; N]) {
+    out.raw(if S::LITTLE_ENDIAN { &little } else { &big });
+}
+
+#[inline]
+fn get_ordered<S: Source, T, const N: usize>(
+    input: &mut S,
+    little: impl FnOnce([u8; N]) -> T,
+    big: impl FnOnce([u8; N]) -> T,
+) -> Result<T, DecodeError> {
+    let bytes = input.read()?;
+    Ok(if S::LITTLE_ENDIAN { little(bytes) } else { big(bytes) })
+}
+
+integers!(u8, u16, u32, u64, u128, i64);
+
+/// A tuple is its members, in order.
+macro_rules! tuples {
+    ($(($($param:ident $index:tt),+))+) => {$(
+        encoding!(<$($param),+> for ($($param),+),
+            |tuple, out| { $(tuple.$index.put(out);)+ },
+            |input| Ok(($(input.read::<$param>()?),+)));
+    )+};
+}
+
+tuples!((A 0, B 1) (A 0, B 1, C 2) (A 0, B 1, C 2, D 3) (A 0, B 1, C 2, D 3, E 4));
+
+impl<T: Encode> Encode for &T {
+    #[inline]
+    fn put(&self, out: &mut impl Sink) {
+        T::put(self, out);
+    }
+}
+
+impl<const N: usize> Encode for [u8; N] {
+    #[inline]
+    fn put(&self, out: &mut impl Sink) {
+        out.raw(self);
+    }
+}
+
+impl<const N: usize> Decode for [u8; N] {
+    #[inline]
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let array = *input.rest().first_chunk().ok_or(DecodeError::Truncated)?;
+        input.skip(N)?;
+        Ok(array)
+    }
+}
+
+encoding!(for (), |(), out| out.raw(&[]), |_input| Ok(()));
+encoding!(<T> for Box<T>, |value, out| T::put(value, out), |input| input.read().map(Self::new));
+encoding!(<T> for Arc<T>, |value, out| T::put(value, out), |input| input.read().map(Self::new));
+
+encoding!(for bool, |flag, out| u8::from(*flag).put(out), |input| match input.read()? {
+    0 => Ok(false),
+    1 => Ok(true),
+    tag => Err(DecodeError::UnknownTag { what: "flag", tag }),
+});
+
+encoding!(<T> for Option<T>,
+    |option, out| match option {
+        Some(value) => (true, value).put(out),
+        None => false.put(out),
+    },
+    |input| input.read::<bool>()?.then(|| input.read()).transpose());
+
+encoding!(for Bytes, |bytes, out| out.bytes32(bytes), |input| {
+    let len: u32 = input.read()?;
+    input.read_raw(len as usize)
+});
+
+encoding!(for String,
+|text, out| {
+    out.require(|| text.len() <= limits::TEXT_BYTES_MAX, "text");
+    out.bytes16(text.as_bytes());
+},
+|input| {
+    let len = input.read_len16(limits::TEXT_BYTES_MAX, "text")?;
+    let text = Self::from_utf8(input.read_raw(len)?.into());
+    text.map_err(|error| DecodeError::invalid(format!("a text is not UTF-8: {error}")))
+});
+
+fn get_list16<T: Decode, C: FromIterator<T>>(input: &mut impl Source) -> Result<C, DecodeError> {
+    let count: u16 = input.read()?;
+    input.items(count.into())
+}
+
+encoding!(<T> for Vec<T>, |items, out| out.list16(items.iter()), |input| get_list16(input));
+
+impl<T: Encode> Encode for BTreeSet<T> {
+    fn put(&self, out: &mut impl Sink) {
+        out.list16(self.iter());
+    }
+}
+
+impl<T: Decode + Ord> Decode for BTreeSet<T> {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        get_list16(input)
+    }
+}
+
+impl<K: Encode, V: Encode> Encode for BTreeMap<K, V> {
+    fn put(&self, out: &mut impl Sink) {
+        out.list16(self.iter());
+    }
+}
+
+impl<K: Decode + Ord, V: Decode> Decode for BTreeMap<K, V> {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        get_list16(input)
+    }
+}
+
+encoding!(<T> for RangeInclusive<T>,
+    |range, out| (range.start(), range.end()).put(out),
+    |input| Ok(input.read()?..=input.read()?));
+
+layout!(struct Boot { 0 });
+layout!(struct ClusterId { 0 });
+layout!(struct DirectoryId { 0 });
+layout!(struct Epoch { 0 });
+layout!(struct LogTime { 0 });
+layout!(struct NodeId { 0 });
+layout!(struct OperationId { 0 });
+layout!(struct ReplicaId { 0 });
+layout!(struct Revision { 0 });
+layout!(struct Sequence { 0 });
+layout!(struct ShardId { 0 });
+layout!(struct Term { number, leader });
+layout!(struct LogPosition { term, index });
+layout!(struct Vote { term, committed });
+layout!(struct Release { major, minor });
+layout!(enum Role as u8, "role",
+    [Self::Leader, Self::Follower, Self::Candidate, Self::Learner, Self::Halted]);
+
+encoding!(for GroupId,
+    |group, out| group.to_bits().put(out),
+    |input| input.read().map(Self::from_bits));
+
+encoding!(for Slot,
+    |slot, out| slot.number().put(out),
+    |input| Self::new(input.read()?).ok_or(DecodeError::OutOfBounds { what: "slot" }));
+
+encoding!(for Key, |key, out| out.bytes16(key.as_bytes()), |input| {
+    let len = input.read_len16(limits::KEY_BYTES_MAX, "key")?;
+    Self::try_from(input.read_raw(len)?).map_err(|_empty| DecodeError::OutOfBounds { what: "key" })
+});
+
+encoding!(for Value, |value, out| out.bytes32(value.as_bytes()), |input| {
+    let len = input.read_len32(limits::VALUE_BYTES_MAX, "value")?;
+    Self::try_from(input.read_raw(len)?).map_err(|_long| DecodeError::OutOfBounds { what: "value" })
+});
+
+const TTLS: RangeInclusive<u64> = 1..=limits::TTL_MS_MAX;
+
+encoding!(for TtlMs,
+|ttl, out| {
+    out.require(|| TTLS.contains(&ttl.0), "time to live");
+    ttl.0.put(out);
+},
+|input| match input.read()? {
+    ms if TTLS.contains(&ms) => Ok(Self(ms)),
+    _ => Err(DecodeError::OutOfBounds { what: "time to live" }),
+});
