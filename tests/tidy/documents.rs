@@ -104,14 +104,14 @@ fn images_are_of_this_release() {
 
 #[test]
 fn documents_bite() {
-    let exists = |path: &str| path == "docs/http.md" || path == "docs/log.md";
+    let exists = |path: &str| path == "docs/http.md" || path == "docs/formats.md";
     let http = [Source::new("docs/http.md", "# H\n## The `y`, of 2\n<a id=\"old\"></a>")];
     let rule = |document: &Source| links(document, &http, exists);
     let good = "[x](http.md#the-y-of-2), [y](../docs/http.md#old), [y](#z), [z](https://a.b)";
-    bites(rule, "docs/log.md", "[x](no.md#y)", good);
-    bites(rule, "docs/log.md", "[x](http.md#the-x)", good);
-    bites(book_links, "docs/log.md", "[x](../README.md)", "[x](http.md), [y](#z)");
+    bites(rule, "docs/formats.md", "[x](no.md#y)", good);
+    bites(rule, "docs/formats.md", "[x](http.md#the-x)", good);
+    bites(book_links, "docs/formats.md", "[x](../README.md)", "[x](http.md), [y](#z)");
     assert_eq!(book_links(&Source::new("README.md", "[x](LICENSE)")), [""; 0]);
     let rule = |document: &Source| named_tests(document, |name| name == "layers_bite");
-    bites(rule, "docs/log.md", "test `none`", "test `bite::layers_bite`, `none`");
+    bites(rule, "docs/formats.md", "test `none`", "test `bite::layers_bite`, `none`");
 }

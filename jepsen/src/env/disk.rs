@@ -287,7 +287,7 @@ struct Batch {
 /// snapshot.
 ///
 /// ```text
-///   data/log/*                    segments; a batch begins at a multiple of 4096 bytes (docs/log.md)
+///   data/log/*                    segments; a batch begins at a multiple of 4096 bytes (docs/formats.md)
 ///   data/snapshots/GROUP/ENTRY/   a database, its file `db` first of all
 /// ```
 ///
