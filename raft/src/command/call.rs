@@ -1,6 +1,6 @@
-//! An operation of [`crate::data`], called by its number and its words, and what it answers.
+//! An operation of [`crate::data`], called by number with its arguments (words), and its reply.
 //!
-//! The words are the codec: what a client typed is what is stored, forwarded and replayed.
+//! Operations need no encoding of their own: their arguments are stored, forwarded and replayed as sent.
 //!
 //! ```text
 //!   call     operation u16 | words u16 | (length u32 | bytes) ...

@@ -1,4 +1,4 @@
-//! Room that an entry makes, once its commands were carried out.
+//! Eviction policies, and the eviction that an entry performs after its commands.
 //!
 //! ```text
 //!   eviction   policy u8 | bytes max u64 | keys max u32 | reads u16 | hash u32 ...

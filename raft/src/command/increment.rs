@@ -1,7 +1,6 @@
-//! Numbers that the state itself counts: what is asked, and what came of it.
+//! Atomic counters: the increment command and its results.
 //!
-//! A number is stored as any value is, as its decimal text, and has one form: what a client wrote
-//! as `+7` or `007` is none.
+//! A counter is an ordinary value that holds a canonical decimal number: `+7` and `007` are not numbers.
 
 use crate::types::{Key, LogTime, TtlMs};
 

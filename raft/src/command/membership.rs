@@ -1,8 +1,8 @@
-//! How the cluster's map changes when nodes come and go (D8).
+//! Changes to the cluster map when nodes join and leave (D8).
 //!
-//! Whoever decides looks at a map, and its decision is void on any other: so two operators at once,
-//! or an old leader of the meta shard, never act on what is no longer so. What is merely reported
-//! (a node has joined, a shard's voters are new) names what it belongs to instead.
+//! A decision names the map version it was based on and is ignored at any other version. So concurrent
+//! operators, or a deposed leader of the meta shard, never act on stale state. Reports (a node has joined,
+//! a shard's voters have changed) name the change they belong to instead.
 
 use super::meta::Addresses;
 use crate::types::{NodeId, OperationId, ReplicaId, ShardId};

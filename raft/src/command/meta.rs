@@ -1,4 +1,4 @@
-//! What the meta shard is told: the nodes of the cluster and where its shards live (D8).
+//! Commands of the meta shard: the nodes of the cluster and the placement of its shards (D8).
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What a log entry asks of the state, and what the state answers.
+//! Log entries, the commands in them, and the state machine's replies.
 //!
-//! An [`Entry`] is a time and a list of commands; each command has a reply of its own. Whatever
-//! shapes a result is in the entry or in the state, never in configuration (D4).
+//! An [`Entry`] is a timestamp and a list of commands; each command has its own reply. Everything that
+//! affects a result is in the entry or in the state, never in configuration (D4).
 
 use std::ops::RangeInclusive;
 

@@ -1,6 +1,6 @@
-//! Several keys at once: what is asked, and what came of it.
+//! Multi-key transactions and their results, modelled like etcd's `Txn`.
 //!
-//! A transaction looks at its checks, then takes one of two lists of steps: `then` if all hold, else
+//! A transaction evaluates its checks, then runs one of two lists of steps: `then` if all hold, else
 //! `otherwise`. All steps take effect, with one revision, or none does. Its keys are in one slot.
 
 use super::increment::{Counted, Increment, Uncounted};

@@ -1,4 +1,4 @@
-//! Bytes on disk (seam).
+//! The disk interface, with a real and a simulated implementation.
 //!
 //! What crash safety rests on, and what a simulated disk may therefore take away:
 //!
@@ -9,7 +9,7 @@
 //! 3. After a failed sync nothing is known of the unsynced bytes. The process ends; it never tries
 //!    again.
 //!
-//! Where calls run that may wait for the device: never where requests are served.
+//! Calls that may block on the device never run on threads that serve requests.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! This machine's disk, but for one directory that stays as it is: what reads a stopped node's data must
-//! leave it to that node, or to whoever looks at it next.
+//! The real disk with one directory protected from changes, for reading the data of a stopped node.
 
 use std::fs::{File, TryLockError};
 use std::io;

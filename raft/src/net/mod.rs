@@ -1,7 +1,5 @@
-//! Byte streams between nodes (seam). Framing, handshakes and reconnects stand above it, so that
-//! simulations run them too.
-//!
-//! Streams over TCP.
+//! Byte streams between nodes, over TCP or simulated. Framing, handshakes and reconnects are layered
+//! above, so that simulations run them too.
 
 use std::collections::BTreeSet;
 use std::{fmt, io};

@@ -1,14 +1,14 @@
-//! The async runtime: tokio, with chance as an input.
+//! The async runtime: tokio, with seeded randomness.
 //!
-//! Chance enters a runtime by three doors, and a seed governs all of them:
+//! A runtime has three sources of randomness, and a seed controls all of them:
 //!
-//! 1. *Drawn numbers.* openraft draws its election timeouts, and we whatever we need, from the
+//! 1. *Random numbers.* openraft draws its election timeouts, and we whatever we need, from the
 //!    generator of the task ([`random`]). Each task that is spawned gets a seed of its own, derived
 //!    from its parent's, so whatever spawns tasks must itself run under [`with_seed`] or have been
 //!    spawned by [`spawn`].
-//! 2. *Who wakes first.* tokio's watch channels spread their waiters at random. [`watch`] wakes
+//! 2. *Wake-up order.* tokio's watch channels spread their waiters at random. [`watch`] wakes
 //!    them in the order in which they began to wait, for us and for openraft alike.
-//! 3. *Who is asked first.* `select!` starts with a random branch unless it says `biased;`, and in
+//! 3. *Polling order.* `select!` starts with a random branch unless it says `biased;`, and in
 //!    this crate it always does: a test holds it to that.
 //!
 //! So a simulation (one thread, paused time, the seams simulated) repeats to the byte, and a

@@ -28,27 +28,27 @@ pub struct InOrder;
 pub struct Sender<T> {
     // The order of the fields matters: the waiters are woken to find the channel closed.
     value: tokio_watch::Sender<T>,
-    line: WakesAtLast,
+    line: WakeOnDrop,
 }
 
 /// The end that reads the value and waits for it to change. Each clone keeps count for itself of
 /// what it has seen.
 pub struct Receiver<T> {
     value: tokio_watch::Receiver<T>,
-    line: Arc<Line>,
+    line: Arc<WaitQueue>,
     /// The version that was seen last.
     seen: u64,
 }
 
 /// Those who wait, and what they wait for.
 #[derive(Debug, Default)]
-struct Line {
+struct WaitQueue {
     /// Grows with each change, under the lock of the value: whoever holds the value knows its version.
     version: AtomicU64,
     waiters: Notify,
 }
 
-impl Line {
+impl WaitQueue {
     /// Returns the version of a value that is held: meanwhile nobody can set another.
     fn version<T>(&self, _held: &Ref<'_, T>) -> u64 {
         self.version.load(Ordering::Relaxed)
@@ -57,9 +57,9 @@ impl Line {
 
 /// The line as a sender knows it: woken also as the sender is dropped.
 #[derive(Clone, Debug, Default)]
-struct WakesAtLast(Arc<Line>);
+struct WakeOnDrop(Arc<WaitQueue>);
 
-impl Drop for WakesAtLast {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         self.0.waiters.notify_waiters();
     }
@@ -75,7 +75,7 @@ pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
 impl<T> Sender<T> {
     /// Returns a channel that nobody receives from yet.
     pub fn new(value: T) -> Self {
-        Self { value: tokio_watch::Sender::new(value), line: WakesAtLast::default() }
+        Self { value: tokio_watch::Sender::new(value), line: WakeOnDrop::default() }
     }
 
     /// Returns a receiver that has seen the present value.

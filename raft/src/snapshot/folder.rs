@@ -1,7 +1,7 @@
-//! The directories that snapshots stand in, and their way from begun over published to gone.
+//! Snapshot directories, and their life cycle from temporary to published to removed.
 //!
-//! The picture and the promises are in the parent module. A name is made of fixed-width numbers,
-//! and counts only if it is exactly what this file would write; with a suffix it is debris.
+//! The parent module has the guarantees. A name consists of fixed-width numbers and is recognised only
+//! in exactly that form; a name with a suffix is a leftover to be cleaned up.
 
 use std::fmt::Write as _;
 use std::io;
@@ -22,7 +22,7 @@ pub(super) struct SnapshotFolder {
 }
 
 impl SnapshotFolder {
-    /// Opens the shelf at `root`, and creates it, durably, if it is not there.
+    /// Opens the folder at `root`, and creates it, durably, if it is not there.
     ///
     /// A process that was killed between a rename and its fsync has left a name that a power cut
     /// may still take back, so all names are made durable before anybody looks at them.
@@ -38,7 +38,7 @@ impl SnapshotFolder {
         Ok(shelf)
     }
 
-    /// Returns the shelf at `root` as it stands: nothing is made, and nothing made durable.
+    /// Returns the folder at `root` as it stands: nothing is made, and nothing made durable.
     pub(super) fn kept(disk: Arc<dyn Disk>, root: &Path) -> Self {
         Self { disk, root: root.to_owned() }
     }

@@ -1,7 +1,7 @@
-//! Snapshots of a shard, each in a place of its own (seam).
+//! The snapshot store: one directory per snapshot of a shard.
 //!
 //! A snapshot is a list of chunks and a manifest that is written last. It exists from the moment
-//! it is published; what was not published is debris, removed at the next start. Writing and
+//! it is published; what was not published is removed at the next start. Writing and
 //! reading block, so they run on blocking threads.
 //!
 //! ```text
@@ -22,7 +22,7 @@
 //!
 //! [`SledSnapshots`] keeps each snapshot as a sled database of its own; [`PlainSnapshots`] as plain
 //! files on the [`crate::disk::Disk`] seam, for simulations, where sled cannot run. Both share the
-//! shelf that the picture shows, the sealed chunks and the manifest.
+//! directory layout above, the checksummed chunks and the manifest.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,4 @@
-//! Connections that others make: they ask, this node answers.
+//! Inbound connections: the peer sends requests, and this node responds.
 
 use std::io;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use super::frame::{
     ANSWER, BODY_BYTES_MAX, Frame, FrameReader, GO_AWAY, GOODBYE, Kind, Outgoing, REFUSED, Reason,
     Refused,
 };
-use super::handshake::{self, Caller, Hello, Member, Message, Purpose, Refusing};
-use super::peer::{Known, Newest};
+use super::handshake::{self, Caller, Hello, Member, Message, Purpose, RefusalMessage};
+use super::peer::{Newest, PeerState};
 use super::refusal::{Code, Refusal};
 use super::{Incoming, Inner};
 use crate::limits;
@@ -96,7 +96,7 @@ async fn answer(
         }
     }
     let purpose = hello.purpose;
-    let about = About { node, member, purpose, number, boot: hello.presented.start().boot };
+    let about = RemoteEnd { node, member, purpose, number, boot: hello.presented.start().boot };
     let end = serve(&inner, known.as_deref(), about, stream).await;
     if purpose == Purpose::Bootstrap {
         return tracing::debug!(from, %end, "bootstrap connection closed");
@@ -128,7 +128,7 @@ async fn shake(inner: &Inner, stream: &mut Stream) -> Result<Hello, End> {
         Ok(hello) => hello,
         Err(End::Closing(refusal)) => {
             // A stranger, as far as anyone knows: it is told why, and nothing else.
-            let refusing = Refusing { member: None, refusal: refusal.clone() };
+            let refusing = RefusalMessage { member: None, refusal: refusal.clone() };
             handshake::send(&mut stream.writer, &Message::Refusal(refusing)).await?;
             return Err(closed(stream, refusal).await);
         }
@@ -143,7 +143,7 @@ async fn shake(inner: &Inner, stream: &mut Stream) -> Result<Hello, End> {
             Ok(hello)
         }
         Err(refusal) => {
-            let refusing = Refusing { member: own.member, refusal: refusal.clone() };
+            let refusing = RefusalMessage { member: own.member, refusal: refusal.clone() };
             caller.answer(&Message::Refusal(refusing)).await?;
             Err(closed(caller.stream(), refusal).await)
         }
@@ -177,7 +177,7 @@ fn judge_caller(inner: &Inner, own: &handshake::PeerInfo, hello: &Hello) -> Resu
 }
 
 /// Who is at the other end, and why.
-struct About {
+struct RemoteEnd {
     node: NodeId,
     member: Option<Member>,
     purpose: Purpose,
@@ -185,11 +185,16 @@ struct About {
     boot: Boot,
 }
 
-async fn serve(inner: &Arc<Inner>, known: Option<&Known>, about: About, stream: Stream) -> End {
+async fn serve(
+    inner: &Arc<Inner>,
+    known: Option<&PeerState>,
+    about: RemoteEnd,
+    stream: Stream,
+) -> End {
     // A caller without a name is nobody's successor, so nothing ever changes for it.
     let nobody = watch::Sender::default();
     let newest = known.map_or_else(|| nobody.subscribe(), |known| known.newest.subscribe());
-    let mut answering = Answering {
+    let mut answering = InboundConnection {
         inner,
         known,
         about,
@@ -200,7 +205,7 @@ async fn serve(inner: &Arc<Inner>, known: Option<&Known>, about: About, stream: 
         running_bytes: 0,
         heard: Instant::now(),
         closing: inner.closing.subscribe(),
-        hearing: Hearing::Open,
+        hearing: Receiving::Open,
     };
     let mut writer = stream.writer;
     let Err(end) = answering.run(&mut writer).await;
@@ -222,10 +227,10 @@ struct Done {
 }
 
 /// A connection on which this end answers.
-struct Answering<'a> {
+struct InboundConnection<'a> {
     inner: &'a Arc<Inner>,
-    known: Option<&'a Known>,
-    about: About,
+    known: Option<&'a PeerState>,
+    about: RemoteEnd,
     newest: watch::Receiver<Newest>,
     reader: FrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: Outgoing,
@@ -235,12 +240,12 @@ struct Answering<'a> {
     running_bytes: usize,
     heard: Instant,
     closing: watch::Receiver<bool>,
-    hearing: Hearing,
+    hearing: Receiving,
 }
 
 /// How far an answering end is with the requests of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hearing {
+enum Receiving {
     /// More may come.
     Open,
     /// The other end was asked to send no more: what is on its way is the last.
@@ -249,7 +254,7 @@ enum Hearing {
     Done,
 }
 
-impl Answering<'_> {
+impl InboundConnection<'_> {
     async fn run<W>(&mut self, writer: &mut W) -> Result<std::convert::Infallible, End>
     where
         W: AsyncWrite + Unpin,
@@ -258,16 +263,18 @@ impl Answering<'_> {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             while self.has_room() && self.start_next().await? {}
-            if self.hearing == Hearing::Done && self.running.is_empty() && self.outgoing.is_empty()
+            if self.hearing == Receiving::Done
+                && self.running.is_empty()
+                && self.outgoing.is_empty()
             {
                 return Err(End::Answered);
             }
-            let listens = self.has_room() && self.hearing != Hearing::Done;
+            let listens = self.has_room() && self.hearing != Receiving::Done;
             tokio::select! {
                 biased;
                 _changed = self.newest.changed() => self.check_newest()?,
                 _now = tick.tick() => self.check_silence()?,
-                () = told(&mut self.closing), if self.hearing == Hearing::Open => self.go_away(),
+                () = told(&mut self.closing), if self.hearing == Receiving::Open => self.go_away(),
                 written = self.outgoing.flush(writer), if !self.outgoing.is_empty() => written?,
                 Some(done) = self.running.next() => {
                     // Others are often about to be ready, and a write costs as much for one as for all.
@@ -288,14 +295,14 @@ impl Answering<'_> {
 
     /// Asks the other end to ask no more.
     fn go_away(&mut self) {
-        self.hearing = Hearing::Last;
+        self.hearing = Receiving::Last;
         let (group, body) = (GroupId::default(), Bytes::new());
         self.outgoing.push(Frame { kind: GO_AWAY, group, correlation: 0, body });
     }
 
     fn hear(&mut self, read: io::Result<()>) -> Result<(), End> {
-        if self.hearing == Hearing::Last && is_end(&read) && self.reader.is_empty() {
-            self.hearing = Hearing::Done;
+        if self.hearing == Receiving::Last && is_end(&read) && self.reader.is_empty() {
+            self.hearing = Receiving::Done;
             return Ok(());
         }
         read?;

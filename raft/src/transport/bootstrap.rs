@@ -1,4 +1,4 @@
-//! What is said while a cluster is founded, between nodes that belong to none yet (D8).
+//! Bootstrap messages, between nodes that are not yet members of a cluster (D8).
 
 use bytes::Bytes;
 

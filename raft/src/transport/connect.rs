@@ -1,9 +1,9 @@
-//! Reaching a node, wherever it may be.
+//! Connecting to a node that may have several addresses.
 //!
 //! A node has an address in the cluster's list, and may have said another since; either can be a name, and a
 //! name can have several addresses, of which some are out of date or lead to other nodes. All are dialled at
-//! the same time. Hands are shaken with one after the other, because an acceptor takes the newer of two
-//! connections for the one that counts:
+//! the same time. Handshakes run one at a time, because an acceptor keeps only the newer of two
+//! connections:
 //!
 //! ```text
 //!   db1.example:7401 --+--> 10.0.0.4:7401   hangs
@@ -11,8 +11,7 @@
 //!   10.0.0.9:7401 -------------> reached .................................. hello .. n1
 //! ```
 //!
-//! All of it takes no longer than one handshake may. Who says nothing holds the others up for its share of
-//! that time.
+//! All attempts share one handshake timeout. A silent address delays the others only by its share of it.
 
 use std::io;
 
@@ -23,7 +22,7 @@ use super::Inner;
 use super::dialled::{End, say_goodbye};
 use super::frame::{FrameReader, Outgoing};
 use super::handshake::{self, Hello, Member, PeerInfo, Purpose};
-use super::peer::Known;
+use super::peer::PeerState;
 use super::refusal::{Code, Refusal};
 use crate::limits;
 use crate::net::{Address, Stream};
@@ -40,7 +39,7 @@ pub(super) struct Connection {
 }
 
 /// Nobody was reached.
-pub(super) struct Unreached {
+pub(super) struct ConnectError {
     /// Where most came of it.
     pub(super) address: Address,
     /// What that was.
@@ -50,15 +49,15 @@ pub(super) struct Unreached {
 /// Connects to a peer and shakes hands.
 pub(super) async fn connect(
     inner: &Inner,
-    known: &Known,
+    known: &PeerState,
     purpose: Purpose,
-) -> Result<Connection, Unreached> {
+) -> Result<Connection, ConnectError> {
     let addresses = known.places();
     let presented = (inner.callbacks.present)();
     let Some(own) = presented.member else {
         let refusal = Refusal::new(Code::WrongCluster, "this node belongs to no cluster yet");
         let address = addresses.into_iter().next().expect("a peer is listed somewhere");
-        return Err(Unreached { address, end: End::Closing(refusal) });
+        return Err(ConnectError { address, end: End::Closing(refusal) });
     };
     let own_address = presented.peer.clone();
     let hello = Hello { purpose, to: Some(known.node), presented };
@@ -78,13 +77,13 @@ pub(super) async fn reach(
     addresses: &[Address],
     hello: &Hello,
     judge: impl Fn(&Hello) -> Result<(), Refusal>,
-) -> Result<(Connection, PeerInfo), Unreached> {
+) -> Result<(Connection, PeerInfo), ConnectError> {
     let deadline = Instant::now() + limits::HANDSHAKE_TIMEOUT;
     let resolve = async |address| (address, inner.net.resolve(address).await);
     let dial = async |address, place| (address, inner.net.connect(&place).await);
     let mut resolving: FuturesUnordered<_> = addresses.iter().map(resolve).collect();
     let mut dialling = FuturesUnordered::new();
-    let mut missed: Option<Unreached> = None;
+    let mut missed: Option<ConnectError> = None;
     let tries = async {
         loop {
             let (address, end) = tokio::select! {
@@ -109,7 +108,7 @@ pub(super) async fn reach(
                 else => return None,
             };
             if missed.as_ref().is_none_or(|missed| missed.end.weight() < end.weight()) {
-                missed = Some(Unreached { address: address.clone(), end });
+                missed = Some(ConnectError { address: address.clone(), end });
             }
         }
     };
@@ -117,7 +116,7 @@ pub(super) async fn reach(
     let Ok(Some((address, stream, theirs))) = reached else {
         let address = addresses.first().expect("there is one at least");
         return Err(
-            missed.unwrap_or_else(|| Unreached { address: address.clone(), end: late(address) })
+            missed.unwrap_or_else(|| ConnectError { address: address.clone(), end: late(address) })
         );
     };
     let presented = theirs.presented;

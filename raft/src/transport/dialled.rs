@@ -1,4 +1,4 @@
-//! Connections that this node makes: it asks, the other end answers.
+//! Outbound connections: this node sends requests, and the peer responds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::Inner;
-use super::connect::{self, Connection, Unreached};
+use super::connect::{self, ConnectError, Connection};
 use super::exchange::{self, Exchange};
 use super::frame::{Frame, FrameReader, GO_AWAY, GOODBYE, Kind, Outgoing};
-use super::handshake::{Member, Purpose, Unread};
+use super::handshake::{Member, Purpose, ReadError};
 use super::link::{Link, Waiting};
-use super::peer::{Known, Newest};
+use super::peer::{Newest, PeerState};
 use super::refusal::{Code, Refusal};
 use crate::codec::DecodeError;
 use crate::limits;
@@ -73,17 +73,17 @@ impl From<DecodeError> for End {
     }
 }
 
-impl From<Unread> for End {
-    fn from(unread: Unread) -> Self {
+impl From<ReadError> for End {
+    fn from(unread: ReadError) -> Self {
         match unread {
-            Unread::Lost(error) => Self::Lost(error),
-            Unread::Refused(refusal) => Self::Closing(refusal),
+            ReadError::Lost(error) => Self::Lost(error),
+            ReadError::Refused(refusal) => Self::Closing(refusal),
         }
     }
 }
 
 /// Keeps one connection to a peer, for ever.
-pub(super) async fn keep(inner: Arc<Inner>, known: Arc<Known>) {
+pub(super) async fn keep(inner: Arc<Inner>, known: Arc<PeerState>) {
     let mut try_number = 0;
     loop {
         let reached = tokio::select! {
@@ -109,7 +109,7 @@ pub(super) async fn keep(inner: Arc<Inner>, known: Arc<Known>) {
                 known.missed_at(&address, &end);
                 (address, end, true)
             }
-            Err(Unreached { address, end }) => {
+            Err(ConnectError { address, end }) => {
                 let is_news = known.missed_at(&address, &end);
                 (address, end, is_news)
             }
@@ -183,12 +183,12 @@ where
 /// Sends what is asked and hands out what is answered, until the connection ends.
 pub(super) async fn serve(
     inner: &Inner,
-    known: &Known,
+    known: &PeerState,
     link: &Link,
     connection: Connection,
 ) -> End {
     let Connection { stream, member, boot, .. } = connection;
-    let mut asking = Asking {
+    let mut asking = OutboundConnection {
         inner,
         known,
         link,
@@ -211,9 +211,9 @@ pub(super) async fn serve(
 }
 
 /// A connection on which this end asks.
-struct Asking<'a> {
+struct OutboundConnection<'a> {
     inner: &'a Inner,
-    known: &'a Known,
+    known: &'a PeerState,
     link: &'a Link,
     member: Option<Member>,
     boot: Boot,
@@ -242,7 +242,7 @@ enum Sending {
 /// There is no way to end but for a reason.
 type Never = std::convert::Infallible;
 
-impl Asking<'_> {
+impl OutboundConnection<'_> {
     async fn run<W>(&mut self, writer: &mut W) -> Result<Never, End>
     where
         W: AsyncWrite + Unpin,

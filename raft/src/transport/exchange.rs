@@ -3,15 +3,15 @@
 //!
 //! # Addresses
 //!
-//! Where the peers of a node are, by their own word: told to all of them once a second.
+//! Once a second a node also gossips the addresses that its peers advertise.
 //!
 //! ```text
 //!   n1 (moved) -- "I am at A" --> n3 <-- "I am at B" -- n2 (moved)
 //!       <---- "n2 is at B" ------    ----- "n1 is at A" ---->
 //! ```
 //!
-//! It says where to dial, and nothing else: who answers there is judged as anyone is. Of two words about a
-//! node that of its newer start counts.
+//! A gossiped address is only a hint for dialling: the handshake still applies. Of two reports about a
+//! node, the one with the higher boot number wins.
 //!
 //! ```text
 //!   1 | count u16 | (node u32, boot u64, address text) ...

@@ -1,4 +1,4 @@
-//! How two nodes make sure of each other before the first frame.
+//! The handshake: two nodes identify and authenticate each other before the first frame.
 //!
 //! The ends present themselves, and prove that they know the cluster's token ([`super::token`]). All
 //! messages have the same fixed head, so that a proxy in a test can read who talks to whom:
@@ -20,8 +20,7 @@
 //! The head is for ever; a change of anything behind it is a new version. So is a new kind of
 //! command: see [`VERSION`].
 //!
-//! Whether the other end is who it should be: judged by its place in the cluster, before any frame.
-//! What its directory is like is judged by the node.
+//! This module checks the peer's cluster and node id. The node layer checks its data directory.
 
 use std::io;
 use std::time::Duration;
@@ -116,7 +115,7 @@ pub(super) struct Hello {
 
 /// A refusal in place of a hello, and who sent it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Refusing {
+pub(super) struct RefusalMessage {
     pub(super) member: Option<Member>,
     pub(super) refusal: Refusal,
 }
@@ -125,7 +124,7 @@ pub(super) struct Refusing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
     Hello(Hello),
-    Refusal(Refusing),
+    Refusal(RefusalMessage),
     /// What the dialler's proof must cover.
     Challenge(Nonce),
     /// The dialler knows the token.
@@ -140,20 +139,20 @@ pub(super) enum Message {
 
 /// Why a message could not be read.
 #[derive(Debug)]
-pub(super) enum Unread {
+pub(super) enum ReadError {
     /// The stream broke or ended.
     Lost(io::Error),
     /// The bytes are not those of a peer.
     Refused(Refusal),
 }
 
-impl From<io::Error> for Unread {
+impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
         Self::Lost(error)
     }
 }
 
-impl From<DecodeError> for Unread {
+impl From<DecodeError> for ReadError {
     fn from(malformed: DecodeError) -> Self {
         Self::Refused(malformed.into())
     }
@@ -283,7 +282,7 @@ impl Head {
                     // Builds differ in how they say it.
                     refusal = other_version(self.version);
                 }
-                Ok(Message::Refusal(Refusing { member: self.member, refusal }))
+                Ok(Message::Refusal(RefusalMessage { member: self.member, refusal }))
             }
             CHALLENGE | PROOF | SEAL => {
                 let message = match self.what {
@@ -319,10 +318,10 @@ where
 }
 
 /// Receives a message, and not a byte more.
-pub(super) async fn receive<R: AsyncRead + Unpin>(reader: &mut R) -> Result<Message, Unread> {
+pub(super) async fn receive<R: AsyncRead + Unpin>(reader: &mut R) -> Result<Message, ReadError> {
     let mut head = [0; HEAD_BYTES];
     reader.read_exact(&mut head).await?;
-    let head = Head::decode(head).map_err(Unread::Refused)?;
+    let head = Head::decode(head).map_err(ReadError::Refused)?;
     let mut rest = vec![0; head.rest_bytes];
     reader.read_exact(&mut rest).await?;
     Ok(head.message(rest.into())?)
@@ -337,7 +336,7 @@ pub(super) async fn dial(
     hello: Hello,
 ) -> Result<Hello, End> {
     let meant = hello.presented.member.zip(hello.to).map(|(own, node)| Member { node, ..own });
-    let mut talk = Talk { transcript: Transcript::new(token), stream };
+    let mut talk = RecordedStream { transcript: Transcript::new(token), stream };
     talk.say(&Message::Hello(hello)).await?;
     match talk.hear().await? {
         Message::Challenge(_) => {}
@@ -370,11 +369,11 @@ pub(super) async fn dial(
 }
 
 /// The end that dialled, as the acceptor hears it.
-pub(super) struct Caller<'a>(Talk<'a>);
+pub(super) struct Caller<'a>(RecordedStream<'a>);
 
 impl<'a> Caller<'a> {
     pub(super) fn new(token: &Token, stream: &'a mut Stream) -> Self {
-        Self(Talk { transcript: Transcript::new(token), stream })
+        Self(RecordedStream { transcript: Transcript::new(token), stream })
     }
 
     /// Has it present and prove itself.
@@ -410,12 +409,12 @@ impl<'a> Caller<'a> {
 }
 
 /// A connection whose messages are kept track of.
-struct Talk<'a> {
+struct RecordedStream<'a> {
     transcript: Transcript,
     stream: &'a mut Stream,
 }
 
-impl Talk<'_> {
+impl RecordedStream<'_> {
     async fn say(&mut self, message: &Message) -> io::Result<()> {
         self.transcript.add(message);
         send(&mut self.stream.writer, message).await

@@ -1,4 +1,4 @@
-//! The asking end of a connection, as those who ask see it.
+//! The client side of a peer connection: the request queue and the requests in flight.
 //!
 //! A link outlives its connections: it is closed while there is none. A request is either refused
 //! at once, and then certainly never sent ([`NotSent`]), or queued; once queued it ends in an

@@ -7,14 +7,14 @@
 //!        (dialled)                                            (accepted)
 //! ```
 //!
-//! Of two nodes each dials the other: the dialler asks, the acceptor answers. All that is queued
-//! when a connection gets to write goes out in one write, so the heartbeats of many groups cost
-//! one packet. A snapshot gets a connection of its own.
+//! Each node dials each other node: the dialler sends requests, the acceptor responds.
+//! All that is queued when a connection gets to write goes out in one write, so the heartbeats of many
+//! groups cost one packet. A snapshot gets a connection of its own.
 //!
 //! Nodes that move at the same time find each other through any that both of them reach: peers tell each
 //! other, with the exchange of each second, where their peers are ([`exchange`]).
 //!
-//! A node that stops takes leave first, so that nothing that was asked of it is left in doubt:
+//! A node that stops drains its connections first, so that no request is left with an unknown outcome:
 //!
 //! ```text
 //!   acceptor: listens no more; "go away" ==>
@@ -34,7 +34,7 @@
 //!    that tell this node that it is the older one stop it.
 //! 5. A connection over which nothing comes for [`limits::PEER_SILENCE_MAX`] is closed.
 //! 6. Unsent bytes, unanswered requests, unfinished handshakes and connections are bounded.
-//! 7. What was asked of a node that takes leave is answered, if it can be until the deadline.
+//! 7. A draining node answers the requests it has received, if it can before the deadline.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -75,7 +75,7 @@ use exchange::SeenAddress;
 use frame::{Kind, Refused};
 use handshake::PeerInfo;
 pub use non_member::{AskError, CLIENT_PORT};
-use peer::{Known, Peer};
+use peer::{Peer, PeerState};
 use refusal::Refusal;
 use token::Token;
 
@@ -159,7 +159,7 @@ struct Inner {
 
 /// A peer and the task that keeps a connection to it.
 struct Dialled {
-    known: Arc<Known>,
+    known: Arc<PeerState>,
     task: Task<()>,
 }
 
@@ -168,13 +168,13 @@ impl Inner {
         self.peers.lock().expect("no step under this lock panics")
     }
 
-    fn known(&self, node: NodeId) -> Option<Arc<Known>> {
+    fn known(&self, node: NodeId) -> Option<Arc<PeerState>> {
         self.peers().get(&node).map(|dialled| Arc::clone(&dialled.known))
     }
 
     /// Returns a node that has just proved itself; one that came after all that is known here is a peer
     /// from now on, for it may be the one that tells what has changed.
-    fn meet(self: &Arc<Self>, node: NodeId, address: &Address) -> Option<Arc<Known>> {
+    fn meet(self: &Arc<Self>, node: NodeId, address: &Address) -> Option<Arc<PeerState>> {
         let is_news = (self.callbacks.is_news)(node);
         let mut peers = self.peers();
         if is_news && !peers.contains_key(&node) && peers.len() < limits::NODES_MAX {
@@ -200,7 +200,7 @@ impl Inner {
     }
 
     fn dial(self: &Arc<Self>, node: NodeId, address: &Address) -> Dialled {
-        let known = Arc::new(Known::new(node, address.clone()));
+        let known = Arc::new(PeerState::new(node, address.clone()));
         let keeping = dialled::keep(Arc::clone(self), Arc::clone(&known));
         Dialled { known, task: runtime::spawn(keeping) }
     }

@@ -1,4 +1,4 @@
-//! Asking those who are not peers: nodes that are to found a cluster, or to join one.
+//! Requests to nodes that are not peers yet, because they are about to form or join a cluster.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use super::dialled::{self, End};
 use super::frame::{Kind, Refused};
 use super::handshake::{Hello, PeerInfo, Purpose};
 use super::link::{Link, NoAnswer, NotSent};
-use super::peer::Known;
+use super::peer::PeerState;
 use super::refusal::{Code, Refusal};
 use crate::net::Address;
 use crate::types::{GroupId, NodeId};
@@ -68,7 +68,7 @@ impl Transport {
         let not_sent = |why: String| AskError::NotSent { address: address.clone(), why };
         let (connection, theirs) = reached.map_err(|missed| not_reached(address, missed.end))?;
         let node = theirs.member.map_or(NodeId::default(), |member| member.node);
-        let (link, known) = (Link::new(node), Known::new(node, address.clone()));
+        let (link, known) = (Link::new(node), PeerState::new(node, address.clone()));
         let opened = link.open();
         let asked = link.request(kind, GroupId::default(), body);
         let waiting = asked.map_err(|error: NotSent| not_sent(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! What a node knows of one other node, and how it asks it.
+//! The state kept for one peer, and the handle for sending it requests.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Inner;
-use super::connect::{self, Unreached};
+use super::connect::{self, ConnectError};
 use super::dialled::{self, End};
 use super::exchange::SeenAddress;
 use super::frame::Kind;
@@ -25,12 +25,12 @@ use crate::types::{Boot, GroupId, NodeId};
 /// Another node of the cluster. Cheap to clone; all clones are one peer.
 #[derive(Clone)]
 pub struct Peer {
-    pub(super) known: Arc<Known>,
+    pub(super) known: Arc<PeerState>,
     pub(super) inner: Arc<Inner>,
 }
 
 /// What is known of a peer.
-pub(super) struct Known {
+pub(super) struct PeerState {
     pub(super) node: NodeId,
     pub(super) link: Link,
     /// Which process and connection of the peer is the newest. Older ones close.
@@ -95,7 +95,7 @@ pub struct Announced {
     pub build: String,
 }
 
-impl Known {
+impl PeerState {
     pub(super) fn new(node: NodeId, listed: Address) -> Self {
         Self {
             node,
@@ -274,7 +274,7 @@ impl Peer {
     pub async fn connect_for_snapshot(&self) -> Result<SnapshotLink, NotSent> {
         let node = self.known.node;
         let connected = connect::connect(&self.inner, &self.known, Purpose::Snapshot).await;
-        let connection = connected.map_err(|Unreached { end, .. }| {
+        let connection = connected.map_err(|ConnectError { end, .. }| {
             tracing::info!(%node, %end, "no connection for a snapshot");
             NotSent::NotConnected { node }
         })?;

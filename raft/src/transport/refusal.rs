@@ -1,7 +1,7 @@
 //! Why an end closes a connection, or never opens it.
 //!
 //! On the wire: `code u8 | text`. A code that this version does not know is read as
-//! [`Code::Other`], so that a newer node can still say its sentence.
+//! [`Code::Other`], so that a newer node's error text still arrives.
 
 use bytes::Bytes;
 

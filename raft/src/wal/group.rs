@@ -1,4 +1,4 @@
-//! The handles: what shards see of the log.
+//! The handles through which the node and its shards use the log.
 
 use std::io;
 use std::ops::Range;
@@ -10,10 +10,10 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::archive::{self, Archive};
 use super::group_cache::{Found, GroupCache, GroupCaches, locked, split};
-use super::index::{Saved, after};
+use super::index::{SnapshotCoverage, after};
 use super::record::Record;
-use super::space::{Asker, Counts, Full, Gauges, Pressure, Room};
-use super::writer::{Bell, WriterRequest};
+use super::space::{Counts, Full, Gauges, Origin, Pressure, Room};
+use super::writer::{Wakeup, WriterRequest};
 use super::{Done, GroupState, LogClosed, LogEntry};
 use crate::disk::Thread;
 use crate::mutant::Mutant;
@@ -45,7 +45,7 @@ pub struct GroupLog {
 pub(super) struct Shared {
     pub(super) caches: Arc<GroupCaches>,
     pub(super) queue: mpsc::Sender<WriterRequest>,
-    pub(super) bell: Arc<Bell>,
+    pub(super) wakeup: Arc<Wakeup>,
     pub(super) gauges: Arc<Gauges>,
     pub(super) pressure: watch::Receiver<Pressure>,
     pub(super) append_bytes_max: usize,
@@ -99,7 +99,7 @@ impl Wal {
     ///
     /// [`Full`]: not applied.
     pub fn admit(&self, bytes: u64) -> Result<Room, Full> {
-        self.shared.admit(Asker::Proposal, bytes)
+        self.shared.admit(Origin::Proposal, bytes)
     }
 
     /// Takes room for `bytes` of entries that a leader sends. Ask before Raft sees them, and keep
@@ -109,7 +109,7 @@ impl Wal {
     ///
     /// [`Full`]: the request must not reach Raft.
     pub fn admit_append(&self, bytes: u64) -> Result<Room, Full> {
-        self.shared.admit(Asker::Leader, bytes)
+        self.shared.admit(Origin::Leader, bytes)
     }
 
     /// Watches which groups should snapshot now.
@@ -147,8 +147,8 @@ impl Wal {
 }
 
 impl Shared {
-    fn admit(&self, asker: Asker, bytes: u64) -> Result<Room, Full> {
-        let room = self.gauges.admit(asker, bytes);
+    fn admit(&self, origin: Origin, bytes: u64) -> Result<Room, Full> {
+        let room = self.gauges.admit(origin, bytes);
         if matches!(room, Err(Full::Disk)) {
             // Somebody may have made room; nothing else would make the writer look.
             self.measure();
@@ -326,7 +326,10 @@ impl GroupLog {
         bytes: u64,
     ) -> Result<(), LogClosed> {
         let Ok(permit) = self.shared.queue.reserve().await else { return Err(LogClosed) };
-        permit.send(WriterRequest::Saved(self.id, Saved { next: after(snapshot), bytes }));
+        permit.send(WriterRequest::SnapshotCoverage(
+            self.id,
+            SnapshotCoverage { next: after(snapshot), bytes },
+        ));
         Ok(())
     }
 
@@ -375,7 +378,7 @@ impl GroupLog {
         permit.send(WriterRequest::Record(record, change, done));
         drop(cache);
         if is_awaited {
-            self.shared.bell.ring();
+            self.shared.wakeup.signal();
         }
         Ok(())
     }

@@ -1,11 +1,11 @@
-//! What a group shows before the writer has got to it, and the end of its log in memory.
+//! The in-memory view of a group: its newest entries, and changes that are not written yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::LogEntry;
-use super::index::Outline;
+use super::index::GroupSummary;
 use super::record::{Record, entry_bytes};
 use super::space::{Gauges, Held};
 use crate::types::GroupId;
@@ -23,7 +23,7 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// What a group shows: the state with all that is queued, and the last entries.
 #[derive(Debug, Default)]
 pub(super) struct GroupCache {
-    pub(super) outline: Outline,
+    pub(super) outline: GroupSummary,
     /// What memory has of the end of the log, oldest first: all that the writer has not written yet, and
     /// some before that.
     parts: VecDeque<Part>,
@@ -64,7 +64,7 @@ pub(super) enum Found {
 
 impl GroupCache {
     /// Returns the front of a group whose entries are on disk.
-    pub(super) fn new(outline: Outline) -> Self {
+    pub(super) fn new(outline: GroupSummary) -> Self {
         Self { outline, ..Self::default() }
     }
 

@@ -1,8 +1,8 @@
-//! What the log holds of each group, and where.
+//! The index of the log: each group's state, and where its entries are.
 //!
-//! The same code follows the records when they are written and when they are read back, so that
-//! both come to the same. Where each entry lies would take more memory than many an entry, so the
-//! places of whole stretches are remembered: who looks for an entry reads on from there.
+//! The same code applies records when they are written and when they are replayed, so both give the same
+//! index. One location per entry would take more memory than many entries do, so the index holds the start
+//! of each run of entries, and readers scan forward from there.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -97,14 +97,14 @@ impl State {
 
 /// The state of a group, and the terms of its entries: few, for each lasts until a leader is lost.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outline {
+pub(super) struct GroupSummary {
     pub(super) state: State,
     /// From which index on which term, ascending. While a log is read back from its middle, those of
     /// the first entries may be missing.
     terms: VecDeque<(u64, Term)>,
 }
 
-impl Outline {
+impl GroupSummary {
     /// Follows `record`, which is about this group.
     pub(super) fn apply(&mut self, record: &Record) -> Result<(), RecordMismatch> {
         self.state.apply(record)?;
@@ -162,7 +162,7 @@ impl Outline {
 
 /// Entries of one group that follow one another in one segment. Other groups' may lie between them.
 #[derive(Clone, Copy, Debug)]
-struct Stretch {
+struct EntryRun {
     /// The index of the first.
     first: u64,
     /// The batch that it lies in. The others are there, or in batches behind it.
@@ -173,7 +173,7 @@ struct Stretch {
 
 /// What is covered by the newest snapshot of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Saved {
+pub(super) struct SnapshotCoverage {
     /// The index of the first entry that it does not cover.
     pub(super) next: u64,
     /// Its size.
@@ -182,23 +182,23 @@ pub(super) struct Saved {
 
 /// What the log holds of one group.
 #[derive(Debug, Default)]
-pub(super) struct Holding {
+pub(super) struct GroupIndex {
     /// All but the entries.
-    pub(super) outline: Outline,
+    pub(super) outline: GroupSummary,
     /// Where entries `start..next` lie. While a log is read back from its middle, those at the front
     /// may be missing until later records say that they are not needed.
-    stretches: VecDeque<Stretch>,
+    runs: VecDeque<EntryRun>,
     /// Whether the next entry takes the place of one that was truncated.
     is_cut: bool,
     /// Bytes that the group has appended.
     bytes: u64,
     /// The newest snapshot. `None` until the shard is open.
-    saved: Option<Saved>,
+    saved: Option<SnapshotCoverage>,
     /// Bytes of the entries above it.
     unsaved_bytes: u64,
 }
 
-impl Holding {
+impl GroupIndex {
     fn apply(&mut self, record: &Record, at: BatchAt) -> Result<(), RecordMismatch> {
         let state = self.outline.state;
         self.outline.apply(record)?;
@@ -233,12 +233,12 @@ impl Holding {
     }
 
     fn push(&mut self, entries: &[LogEntry], at: BatchAt) {
-        let goes_on = self.stretches.back().is_some_and(|last| {
+        let goes_on = self.runs.back().is_some_and(|last| {
             last.at.segment == at.segment && at.offset < last.at.offset + limits::LOG_STRETCH_BYTES
         });
         if !goes_on || self.is_cut {
             let first = entries.first().map_or(0, |entry| entry.position.index);
-            self.stretches.push_back(Stretch { first, at, before_bytes: self.bytes });
+            self.runs.push_back(EntryRun { first, at, before_bytes: self.bytes });
             self.is_cut = false;
         }
         let bytes = entries.iter().map(entry_bytes).sum::<usize>() as u64;
@@ -251,16 +251,16 @@ impl Holding {
     /// Forgets where entries lay that are not kept any more.
     fn trim(&mut self) {
         let State { start, next, .. } = self.outline.state;
-        while self.stretches.back().is_some_and(|last| start == next || next <= last.first) {
-            self.stretches.pop_back();
+        while self.runs.back().is_some_and(|last| start == next || next <= last.first) {
+            self.runs.pop_back();
         }
-        while self.stretches.get(1).is_some_and(|second| second.first <= start) {
-            self.stretches.pop_front();
+        while self.runs.get(1).is_some_and(|second| second.first <= start) {
+            self.runs.pop_front();
         }
     }
 
     fn clear(&mut self) {
-        self.stretches.clear();
+        self.runs.clear();
         self.is_cut = false;
     }
 
@@ -273,20 +273,18 @@ impl Holding {
     }
 
     /// Returns about how many bytes the group had appended before the entry `index`, of a log that
-    /// ends at `next`: those of a stretch count as equally long.
+    /// ends at `next`: those of a run count as equally long.
     fn bytes_before(&self, index: u64, next: u64) -> u64 {
-        let count = self.stretches.partition_point(|stretch| stretch.first <= index);
-        let Some(stretch) = count.checked_sub(1).map(|i| self.stretches[i]) else {
-            return self.stretches.front().map_or(self.bytes, |first| first.before_bytes);
+        let count = self.runs.partition_point(|run| run.first <= index);
+        let Some(run) = count.checked_sub(1).map(|i| self.runs[i]) else {
+            return self.runs.front().map_or(self.bytes, |first| first.before_bytes);
         };
-        let (end, end_bytes) = self
-            .stretches
-            .get(count)
-            .map_or((next, self.bytes), |stretch| (stretch.first, stretch.before_bytes));
-        let entries = u128::from((end - stretch.first).max(1));
-        let bytes = u128::from(end_bytes - stretch.before_bytes);
-        let part = bytes * u128::from(index - stretch.first) / entries;
-        stretch.before_bytes + u64::try_from(part).expect("a part of what fits")
+        let (end, end_bytes) =
+            self.runs.get(count).map_or((next, self.bytes), |run| (run.first, run.before_bytes));
+        let entries = u128::from((end - run.first).max(1));
+        let bytes = u128::from(end_bytes - run.before_bytes);
+        let part = bytes * u128::from(index - run.first) / entries;
+        run.before_bytes + u64::try_from(part).expect("a part of what fits")
     }
 
     /// Returns about how many bytes its entries take on disk.
@@ -303,8 +301,8 @@ impl Holding {
     /// Returns whether exactly the entries are there that should be.
     fn is_whole(&self) -> bool {
         let State { start, next, .. } = self.outline.state;
-        match self.stretches.front() {
-            Some(stretch) => stretch.first <= start && start < next,
+        match self.runs.front() {
+            Some(run) => run.first <= start && start < next,
             None => start == next,
         }
     }
@@ -316,14 +314,14 @@ impl Holding {
         if !(start..next).contains(&index) {
             return None;
         }
-        let count = self.stretches.partition_point(|stretch| stretch.first <= index);
-        let stretch = self.stretches.get(count.checked_sub(1)?)?;
-        Some((stretch.at, self.stretches.get(count).map_or(next, |stretch| stretch.first)))
+        let count = self.runs.partition_point(|run| run.first <= index);
+        let run = self.runs.get(count.checked_sub(1)?)?;
+        Some((run.at, self.runs.get(count).map_or(next, |run| run.first)))
     }
 
     /// Returns the oldest segment that the entries lie in.
     pub(super) fn oldest(&self) -> Option<SegmentId> {
-        self.stretches.front().map(|stretch| stretch.at.segment)
+        self.runs.front().map(|run| run.at.segment)
     }
 }
 
@@ -331,7 +329,7 @@ impl Holding {
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// In order, so that heads are written alike.
-    pub(super) groups: BTreeMap<GroupId, Holding>,
+    pub(super) groups: BTreeMap<GroupId, GroupIndex>,
 }
 
 impl Index {
@@ -344,7 +342,7 @@ impl Index {
     }
 
     /// Notes what the newest snapshot of a group covers.
-    pub(super) fn save(&mut self, group: GroupId, saved: Saved) {
+    pub(super) fn save(&mut self, group: GroupId, saved: SnapshotCoverage) {
         let holding = self.groups.entry(group).or_default();
         holding.saved = Some(saved);
         holding.measure();
@@ -358,11 +356,11 @@ impl Index {
 
     /// Returns the oldest segment that entries lie in.
     pub(super) fn oldest(&self) -> Option<SegmentId> {
-        self.groups.values().filter_map(Holding::oldest).min()
+        self.groups.values().filter_map(GroupIndex::oldest).min()
     }
 
     /// Returns all that is known of a group but for where its entries are.
-    pub(super) fn outline(&self, group: GroupId) -> Outline {
+    pub(super) fn outline(&self, group: GroupId) -> GroupSummary {
         self.groups.get(&group).map(|holding| holding.outline.clone()).unwrap_or_default()
     }
 

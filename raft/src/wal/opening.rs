@@ -1,6 +1,4 @@
-//! Opening a log: making it at first, finding it again later.
-//!
-//! The log of a node that does not run.
+//! Creating a log, opening an existing one, and reading the log of a stopped node.
 
 use std::io;
 use std::ops::Range;
@@ -18,7 +16,7 @@ use super::group::{Shared, Wal};
 use super::group_cache::{GroupCache, GroupCaches};
 use super::recovery::{End, Recovery};
 use super::segment::{SegmentFile, Segments};
-use super::space::{Allowance, Gauges, Pressure};
+use super::space::{Gauges, Pressure, SegmentLimits};
 use super::tail::Tail;
 use super::writer::Writer;
 use super::{GroupState, LogEntry, Place, Start, WalConfig, WalError};
@@ -72,7 +70,7 @@ fn handles(tail: Tail, pressure: Pressure, thread: Thread) -> (Wal, Writer) {
     let tail = &writer.tail;
     let wal = Wal::new(Shared {
         caches,
-        bell: Arc::clone(&writer.bell),
+        wakeup: Arc::clone(&writer.wakeup),
         queue,
         gauges: Arc::clone(&tail.gauges),
         pressure: watched,
@@ -164,7 +162,7 @@ fn new_tail(
         align,
         segments,
         archive: Arc::new(Mutex::new(archive)),
-        allowed: Allowance::new(&config),
+        allowed: SegmentLimits::new(&config),
         gauges: Arc::new(Gauges::new(&config, 2 * align as u64)),
         segment: SegmentId(0),
         live,

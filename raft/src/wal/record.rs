@@ -1,4 +1,4 @@
-//! Records: what batches say. Every integer is little-endian.
+//! Records: the payload of batches. Every integer is little-endian.
 //!
 //! ```text
 //! tag (1 byte), group (8 bytes), body

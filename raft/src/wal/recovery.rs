@@ -1,10 +1,10 @@
-//! Opening: what is found at start, and what is made of it.
+//! Recovery: finding the chain of batches at startup, and telling a torn tail from corruption.
 //!
 //! Batch b follows a when both checksums hold, it lies where a ends (or is the head of the next
 //! segment), its sequence is one more and its boot not smaller. The chain is walked from the
 //! segment that its last batch names as the first needed. Before its last head nothing may be
-//! missing; after its end nothing may verify that says more was synced. Everything that is done
-//! can be done again, from any point at which it may be cut off.
+//! missing; after its end nothing may verify that says more was synced. Every step is idempotent,
+//! so recovery survives a crash at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,11 +58,11 @@ pub(super) struct Recovery<'a> {
     secrets: BTreeMap<SegmentId, Secret>,
     /// The files that were looked through, and what may be batches there that tell more than the chain.
     seen: BTreeSet<usize>,
-    claims: Vec<Claim>,
+    claims: Vec<CandidateHeader>,
 }
 
 /// What looks like a header, with as many bytes as a closing batch has.
-struct Claim {
+struct CandidateHeader {
     header: Header,
     bytes: Bytes,
 }
@@ -229,7 +229,7 @@ impl<'a> Recovery<'a> {
         }
         let mut claims = std::mem::take(&mut self.claims);
         claims.sort_by_key(|claim| claim.header.segment);
-        for Claim { header, bytes } in claims {
+        for CandidateHeader { header, bytes } in claims {
             let Some(&secret) = self.secrets.get(&header.segment) else { continue };
             if !Header::verifies(&bytes, secret) {
                 continue;
@@ -259,7 +259,7 @@ impl<'a> Recovery<'a> {
             if is_here && matters {
                 let len = (bytes.len() - offset).min(HEADER_BYTES + CLOSING_BYTES);
                 let bytes = Bytes::copy_from_slice(&bytes[offset..offset + len]);
-                self.claims.push(Claim { header, bytes });
+                self.claims.push(CandidateHeader { header, bytes });
             }
         }
     }

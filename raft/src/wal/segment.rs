@@ -25,7 +25,7 @@ pub(super) struct SegmentFile {
 
 /// A file that is being filled with zeros.
 #[derive(Debug)]
-struct Filling {
+struct Preallocation {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     filled: u64,
@@ -42,7 +42,7 @@ pub(super) struct Segments {
     free_max: usize,
     /// Segments that are not needed, and may still be read by somebody.
     lent: Vec<Arc<LiveSegment>>,
-    filling: Option<Filling>,
+    filling: Option<Preallocation>,
     /// The room on the disk, and when that was looked up: it costs a system call, and a busy log asks
     /// for it a thousand times a second.
     pub(super) space: Space,
@@ -185,7 +185,7 @@ impl Segments {
             Some(filling) => filling,
             None => self.create()?,
         };
-        let Filling { file, filled, .. } = self.filling.insert(filling);
+        let Preallocation { file, filled, .. } = self.filling.insert(filling);
         let part = (self.segment_bytes - *filled).min(limits::SEGMENT_FILL_BYTES as u64);
         let zeros = vec![0; usize::try_from(part).expect("a part fits in memory")];
         file.write_at(&zeros, *filled)?;
@@ -202,12 +202,12 @@ impl Segments {
         Ok(())
     }
 
-    fn create(&mut self) -> io::Result<Filling> {
+    fn create(&mut self) -> io::Result<Preallocation> {
         loop {
             let path = self.directory.join(format!("{:08}.log", self.name_next));
             self.name_next += 1;
             match self.disk.create(&path) {
-                Ok(file) => return Ok(Filling { path, file, filled: 0 }),
+                Ok(file) => return Ok(Preallocation { path, file, filled: 0 }),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }

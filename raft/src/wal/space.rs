@@ -1,11 +1,9 @@
-//! Room: how much the log may still take, in memory and on disk.
+//! Admission control: how much the log may still accept, in memory and on disk.
 //!
 //! Entries are refused before they are accepted, never after: what has been accepted is counted
 //! until it is written, first as [`Room`], then in the queue.
 //!
 //! # When to snapshot
-//!
-//! How long the log may get, and who is asked to snapshot.
 //!
 //! A snapshot costs as much as it holds, however little was written since the one before. So a shard's is due
 //! once its log since then is as large: what writes cost does not grow with what is stored. Three bounds stand
@@ -45,7 +43,7 @@ pub enum Full {
 
 /// Who asks for room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum Origin {
     /// A client, through this node as leader.
     Proposal,
     /// A leader, of this node as follower.
@@ -230,7 +228,7 @@ impl Gauges {
     }
 
     /// Takes room for `bytes` of entries, or says what is full.
-    pub(super) fn admit(self: &Arc<Self>, asker: Asker, bytes: u64) -> Result<Room, Full> {
+    pub(super) fn admit(self: &Arc<Self>, origin: Origin, bytes: u64) -> Result<Room, Full> {
         let cost = bytes + self.batch_overhead;
         let promised = self.promised_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
         let room = Room { gauges: Arc::clone(self), bytes: cost };
@@ -240,20 +238,20 @@ impl Gauges {
         }
         // A node that took small entries and refused large ones would keep its leaders, and clients would
         // see some of their writes fail while others have room for all.
-        let disk_bytes = match asker {
-            Asker::Proposal => ahead - cost + self.largest_bytes.max(cost),
-            Asker::Leader => ahead,
+        let disk_bytes = match origin {
+            Origin::Proposal => ahead - cost + self.largest_bytes.max(cost),
+            Origin::Leader => ahead,
         };
         if self.disk_room_bytes.load(Ordering::Relaxed) < disk_bytes {
             return Err(Full::Disk);
         }
         // What was written leaves the memory to what was not. Followers take a little more than leaders
         // propose: what is proposed must find room with a majority, or it could not be committed.
-        let memory_bytes_max = match asker {
-            Asker::Proposal => {
+        let memory_bytes_max = match origin {
+            Origin::Proposal => {
                 self.memory_bytes_max - self.memory_bytes_max / limits::LOG_FOLLOWER_PART
             }
-            Asker::Leader => self.memory_bytes_max,
+            Origin::Leader => self.memory_bytes_max,
         };
         if memory_bytes_max < self.memory_bytes.load(Ordering::Relaxed) + promised {
             return Err(Full::Log);
@@ -280,14 +278,14 @@ impl Pressure {
 
 /// How much of the disk the log may use, in segments.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Allowance {
+pub(super) struct SegmentLimits {
     /// Past so many, those that pin the oldest are asked to snapshot.
     pub(super) max: usize,
     /// At so many, entries are refused.
     pub(super) bound: usize,
 }
 
-impl Allowance {
+impl SegmentLimits {
     /// Returns what a log starts with that does not know yet how large the data is.
     pub(super) fn new(config: &WalConfig) -> Self {
         Self { max: config.segments_max, bound: 2 * config.segments_max }
@@ -328,7 +326,7 @@ impl Allowance {
 /// Returns who should snapshot now, of a log that has `used` segments.
 pub(super) fn pressure(
     config: &WalConfig,
-    allowed: Allowance,
+    allowed: SegmentLimits,
     index: &Index,
     used: usize,
 ) -> Pressure {

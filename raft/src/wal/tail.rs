@@ -1,4 +1,4 @@
-//! The end of the log, where it grows: the plain struct that owns the files.
+//! The tail of the log: the segment being appended to, and the owner of the files.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use super::batch::{BatchBuffer, HEAD_BYTES, HEADER_BYTES, Header, Secret, Segmen
 use super::index::BatchAt;
 use super::record::{Record, STATE_BYTES_MAX};
 use super::segment::Segments;
-use super::space::{Allowance, Gauges, Pressure, pressure};
+use super::space::{Gauges, Pressure, SegmentLimits, pressure};
 use crate::limits;
 use crate::mutant::Mutant;
 use crate::types::{Boot, DirectoryId, Sequence};
@@ -29,7 +29,7 @@ pub(super) struct Tail {
     pub(super) segments: Segments,
     /// What the log holds. It is locked for moments only, and never while the disk is busy.
     pub(super) archive: Arc<Mutex<Archive>>,
-    pub(super) allowed: Allowance,
+    pub(super) allowed: SegmentLimits,
     pub(super) gauges: Arc<Gauges>,
     /// The segment that is written to, and where in it the next batch goes.
     pub(super) segment: SegmentId,

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::group_cache::{GroupCaches, locked};
-use super::index::Saved;
+use super::index::SnapshotCoverage;
 use super::record::Record;
 use super::space::Pressure;
 use super::tail::Tail;
@@ -41,19 +41,19 @@ pub struct Writer {
     /// The changes that appended the entries which memory may have, in the order of the log. The last ones
     /// are being written.
     appended: VecDeque<(GroupId, u64)>,
-    pub(super) bell: Arc<Bell>,
+    pub(super) wakeup: Arc<Wakeup>,
 }
 
 /// Tells the writer's thread that a record was queued which somebody waits for.
 #[derive(Debug, Default)]
-pub(super) struct Bell {
-    has_rung: AtomicBool,
+pub(super) struct Wakeup {
+    is_signalled: AtomicBool,
     thread: OnceLock<Thread>,
 }
 
-impl Bell {
-    pub(super) fn ring(&self) {
-        self.has_rung.store(true, Ordering::SeqCst);
+impl Wakeup {
+    pub(super) fn signal(&self) {
+        self.is_signalled.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
@@ -62,7 +62,7 @@ impl Bell {
     /// Waits until it has rung, for `time` at most.
     fn wait(&self, time: Duration) {
         let began = Instant::now();
-        while !self.has_rung.load(Ordering::SeqCst)
+        while !self.is_signalled.load(Ordering::SeqCst)
             && let Some(left) = time.checked_sub(began.elapsed())
         {
             std::thread::park_timeout(left);
@@ -94,7 +94,7 @@ impl Writer {
             pressure,
             caches,
             appended: VecDeque::new(),
-            bell: Arc::default(),
+            wakeup: Arc::default(),
         }
     }
 
@@ -122,7 +122,7 @@ impl Writer {
     }
 
     fn run(mut self) -> io::Result<()> {
-        self.bell.thread.get_or_init(std::thread::current);
+        self.wakeup.thread.get_or_init(std::thread::current);
         loop {
             let item = match self.ready()? {
                 Some(item) => item,
@@ -136,7 +136,7 @@ impl Writer {
 
             std::thread::yield_now();
 
-            self.bell.has_rung.store(false, Ordering::SeqCst);
+            self.wakeup.is_signalled.store(false, Ordering::SeqCst);
             let drains_queue = matches!(item, WriterRequest::Record(..));
             self.take(item);
             while !self.write()? {
@@ -145,7 +145,7 @@ impl Writer {
             if self.settle()? {
                 // The marker and commit hints would each cost a write, and the next entries bring both along.
                 if drains_queue && self.held.is_none() {
-                    self.bell.wait(limits::LOG_LINGER);
+                    self.wakeup.wait(limits::LOG_LINGER);
                 }
                 self.mark_if_idle()?;
             }
@@ -203,7 +203,7 @@ impl Writer {
             WriterRequest::Record(record, change, done) => {
                 self.written_bytes = self.gather(record, change, done);
             }
-            WriterRequest::Saved(group, saved) => {
+            WriterRequest::SnapshotCoverage(group, saved) => {
                 archive::lock(&self.tail.archive).index.save(group, saved);
             }
             WriterRequest::Measure => {
@@ -250,7 +250,7 @@ impl Writer {
                     bytes += self.add(record, change, done);
                 }
                 WriterRequest::Record(..)
-                | WriterRequest::Saved(..)
+                | WriterRequest::SnapshotCoverage(..)
                 | WriterRequest::Measure
                 | WriterRequest::Close => {
                     self.held = Some(item);
@@ -363,7 +363,7 @@ pub(super) enum WriterRequest {
     /// for it.
     Record(Record, u64, Option<Done>),
     /// Know what the newest snapshot of a group covers.
-    Saved(GroupId, Saved),
+    SnapshotCoverage(GroupId, SnapshotCoverage),
     /// Look again how much room there is.
     Measure,
     /// Write what is queued, and stop.
@@ -376,7 +376,9 @@ impl fmt::Debug for WriterRequest {
             Self::Record(record, change, done) => {
                 f.debug_tuple("Record").field(record).field(change).field(&done.is_some()).finish()
             }
-            Self::Saved(group, saved) => f.debug_tuple("Saved").field(group).field(saved).finish(),
+            Self::SnapshotCoverage(group, saved) => {
+                f.debug_tuple("SnapshotCoverage").field(group).field(saved).finish()
+            }
             Self::Measure => f.write_str("Measure"),
             Self::Close => f.write_str("Close"),
         }

@@ -54,14 +54,14 @@ struct State {
     /// Links on which segments take longer, and by how much.
     slow: BTreeMap<(String, String), Duration>,
     /// Links that let only so much through.
-    narrow: BTreeMap<(String, String), Narrow>,
+    narrow: BTreeMap<(String, String), BandwidthLimit>,
     /// Both pipes of each connection that is not over.
     connections: Vec<[Arc<Pipe>; 2]>,
     next_port: u16,
 }
 
 /// A link that sends one segment after the other.
-struct Narrow {
+struct BandwidthLimit {
     bytes_per_second: u32,
     /// When the last of them has left.
     free_at: Instant,
@@ -134,7 +134,7 @@ impl Fabric {
         match bytes_per_second {
             Some(bytes_per_second) => {
                 let free_at = Instant::now();
-                state.narrow.insert(link, Narrow { bytes_per_second, free_at });
+                state.narrow.insert(link, BandwidthLimit { bytes_per_second, free_at });
             }
             None => drop(state.narrow.remove(&link)),
         }

@@ -19,7 +19,7 @@
 //! first, with nothing in it, and its bytes once [`ROWS_BEHIND`] keys have followed: its page was split by then
 //! and has eight keys, so that eight changes complete it. What is written is a tenth more than the rows.
 //!
-//! sled 0.34.7 is kept at arm's length, for five reasons, each seen in its source and some in runs:
+//! sled 0.34.7 needs five workarounds, each for behaviour seen in its source and some also in runs:
 //!
 //! 1. Its `flush` is no fsync. So once a database is written and closed, we fsync each of its
 //!    files and directories ourselves, and publish only then.

@@ -7,7 +7,7 @@ use super::super::boots::{Found, Start};
 use super::super::bootstrap::{Claim, Release, Verdict};
 use super::super::exchange::{Eligibility, LeaderTransfer, ReplicaFacts, TransferCause};
 use super::super::frame::Frame;
-use super::super::handshake::Refusing;
+use super::super::handshake::RefusalMessage;
 use super::*;
 use crate::codec::{Decode, Encode};
 use crate::types::{Boot, LogTime, ReplicaId, Role};
@@ -16,7 +16,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-async fn read(bytes: &[u8]) -> Result<Message, handshake::Unread> {
+async fn read(bytes: &[u8]) -> Result<Message, handshake::ReadError> {
     handshake::receive(&mut &*bytes).await
 }
 
@@ -63,7 +63,7 @@ async fn a_hello_has_these_bytes() {
 async fn a_refusal_has_these_bytes() {
     let refusal = Refusal::new(Code::LostLog, "no");
     let member = Some(Member { cluster: ClusterId(9), node: NodeId(2) });
-    let message = Message::Refusal(Refusing { member, refusal });
+    let message = Message::Refusal(RefusalMessage { member, refusal });
     let head = "737465616466737400050200000000000000000000000000000000090000000200000000";
     assert_eq!(hex(&message.encode()), [head, "00000005", "0700026e6f"].concat());
     assert_eq!(read(&message.encode()).await.unwrap(), message);

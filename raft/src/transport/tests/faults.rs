@@ -134,11 +134,11 @@ async fn garbage_and_other_versions_are_told_so() {
         // Whichever end hears of it is told which of the two to upgrade, whatever an older build says.
         let refusal = Refusal::new(Code::Version, "upgrade");
         let mut older =
-            Message::Refusal(handshake::Refusing { member: None, refusal }).encode().to_vec();
+            Message::Refusal(handshake::RefusalMessage { member: None, refusal }).encode().to_vec();
         older[9] -= 1;
         let told =
             handshake::receive(&mut &older[..]).await.expect("a refusal is read in any version");
-        let Message::Refusal(handshake::Refusing { refusal, .. }) = told else {
+        let Message::Refusal(handshake::RefusalMessage { refusal, .. }) = told else {
             panic!("{told:?}")
         };
         let spoken = older[9];
@@ -320,7 +320,7 @@ async fn a_refusal_that_stops_is_believed_from_the_member_meant_alone() {
             a.transport.set_peers(&BTreeMap::from([(NodeId(2), address(2))]));
             let (mut stream, _) = listener.accept().await.unwrap();
             let member = Some(Member { cluster: ClusterId(cluster), node: NodeId(node) });
-            let refusing = handshake::Refusing { member, refusal: refusal(Code::LostLog) };
+            let refusing = handshake::RefusalMessage { member, refusal: refusal(Code::LostLog) };
             let mut caller = handshake::Caller::new(&Token::default(), &mut stream);
             caller.greet(&net).await.unwrap();
             if token.is_empty() {
