@@ -12,11 +12,12 @@
 
 use std::io;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use super::Membership;
+use crate::codec::{Decode, DecodeError, Encode};
 use crate::disk::is_passing;
 use crate::limits;
 use crate::node::own_release;
@@ -24,7 +25,6 @@ use crate::state::meta::Meta;
 use crate::transport::frame::{Kind, Reason, Refused};
 use crate::transport::peer::Peer;
 use crate::transport::refusal::{Code, Refusal};
-use crate::transport::wire::{Malformed, end};
 use crate::types::{GroupId, NodeId, Release};
 
 impl Membership {
@@ -100,14 +100,9 @@ pub(crate) fn check_release(map: &Meta, build: &str) -> Result<(), Refusal> {
 }
 
 fn encode(release: Release) -> Bytes {
-    let mut body = BytesMut::new();
-    body.put_u16(release.major);
-    body.put_u16(release.minor);
-    body.freeze()
+    release.to_bytes()
 }
 
-fn decode(mut body: Bytes) -> Result<Release, Malformed> {
-    let release = Release { major: body.try_get_u16()?, minor: body.try_get_u16()? };
-    end(&body)?;
-    Ok(release)
+fn decode(body: Bytes) -> Result<Release, DecodeError> {
+    Release::from_bytes(body)
 }

@@ -1,9 +1,10 @@
 //! The memory limit. The cluster chooses the eviction policy, each node says how much must go, and
 //! each shard's leader evicts. See [`crate::shard::eviction`].
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::Replicas;
+use crate::codec::{Decode, Encode};
 use crate::command::Command;
 use crate::command::eviction::Policy;
 use crate::limits;
@@ -11,7 +12,6 @@ use crate::node::api::Refusal;
 use crate::shard::Shard;
 use crate::state::State;
 use crate::transport::frame::{Kind, Refused};
-use crate::transport::wire::{Malformed, end};
 use crate::types::{GroupId, NodeId, ShardId};
 
 /// The fraction, as a divisor, by which a node may exceed its limit while remote leaders evict.
@@ -45,7 +45,7 @@ impl Replicas {
         if leader == Some(self.ctx.me()) {
             shard.limit_growth(self.ctx.me(), growth);
         } else if let Some(peer) = leader.and_then(|leader| self.ctx.transport().peer(leader)) {
-            let body = Bytes::copy_from_slice(&growth.to_be_bytes());
+            let body = growth.to_bytes();
             // Repeated each second, so no answer is needed.
             drop(peer.request(Kind::Room, shard.group(), body));
         }
@@ -56,13 +56,9 @@ impl Replicas {
         &self,
         node: NodeId,
         group: GroupId,
-        mut body: Bytes,
+        body: Bytes,
     ) -> Result<Bytes, Refused> {
-        let mut read = || {
-            let growth = body.try_get_i64()?;
-            end(&body).map(|()| growth)
-        };
-        let growth = read().map_err(|error: Malformed| Refused::from(error))?;
+        let growth = i64::from_bytes(body)?;
         if let Some(shard) = self.of_group(group) {
             shard.limit_growth(node, growth);
             shard.make_room();
