@@ -25,12 +25,11 @@ use tokio::time::Instant;
 
 use crate::access::Gate;
 use crate::access::audit::Audit;
-use crate::config::{Config, Flags, container};
-use crate::directory;
+use crate::config::{Config, Flags};
 use crate::http::{Capacity, Server};
 use crate::memory::{self, Memory};
-use crate::resp;
 use crate::tls::{Tls, TlsNet};
+use crate::{directory, resp};
 
 /// How long a graceful stop takes at most. What runs services kills after 10 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(7);
@@ -47,7 +46,7 @@ pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
         die_with(parent)?;
     }
     become_a_mutant()?;
-    let container_bytes = container::memory_bytes();
+    let container_bytes = memory::cgroup_limit_bytes();
     let config = Config::load(flags, std::env::vars_os(), container_bytes)?;
     if let Some(limit_bytes) = config.memory_limit_bytes {
         let data_bytes_max = config.settings.memory_bytes_max;

@@ -10,7 +10,13 @@
 //! ```
 //!
 //! What rights allow is in [`steadfast_raft::data::access`].
+//!
+//! Failed logins slow down: after ten from one source, one attempt a second gets its turn.
+//!
+//! Sources share a fixed number of lines, by a hash that they cannot predict, so any number of them takes the same
+//! memory. An attempt counts as failed until it has succeeded: hanging up early saves nothing.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,18 +25,17 @@ use steadfast_raft::command::access::{SecretHash, User, UserToken, Users};
 use steadfast_raft::node::Node;
 use steadfast_raft::node::access::Caller;
 use steadfast_raft::node::api::Refusal;
-use tokio::time::timeout;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::audit::{Actor, Audit};
+use self::secret::Passwords;
 
 pub(crate) mod audit;
 pub(crate) mod edit;
 pub(crate) mod secret;
 #[cfg(test)]
 pub(crate) mod tests;
-mod throttle;
-
-use audit::{Actor, Audit};
-use secret::Passwords;
-use throttle::Throttle;
 
 /// The user whose password is the cluster's token. Where nodes have none, everybody is this user.
 pub(crate) const DEFAULT_USER: &str = "default";
@@ -188,4 +193,51 @@ fn find_token<'a>(
     users.users.iter().find_map(|(name, user)| {
         Some((name, user, user.tokens.iter().find(|it| it.hash == *hash)?))
     })
+}
+
+const LINES: u16 = 4_096;
+/// What a failure costs.
+const PENALTY: Duration = Duration::from_secs(1);
+/// How much a source may owe before it waits.
+const CREDIT: Duration = Duration::from_secs(9);
+
+#[derive(Debug)]
+struct Throttle {
+    hasher: RandomState,
+    /// For each line, when its failures are paid off.
+    lines: Box<[Mutex<Instant>]>,
+}
+
+/// The right to one attempt. The others of its line wait until it is dropped.
+struct Turn<'a>(MutexGuard<'a, Instant>);
+
+impl Throttle {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self { hasher: RandomState::new(), lines: (0..LINES).map(|_| Mutex::new(now)).collect() }
+    }
+
+    /// Waits for the turn of an attempt from `source`, among those for the same user.
+    async fn turn(&self, source: IpAddr, user: Option<&str>) -> Turn<'_> {
+        let network = match source.to_canonical() {
+            IpAddr::V4(address) => u128::from(address.to_bits()),
+            // One host has a whole /64.
+            IpAddr::V6(address) => address.to_bits() >> 64 << 64,
+        };
+        let line = self.hasher.hash_one((network, user)) % u64::from(LINES);
+        let mut paid_at = self.lines[usize::try_from(line).expect("a small number")].lock().await;
+        let owed = paid_at.saturating_duration_since(Instant::now());
+        if CREDIT < owed {
+            sleep(owed - CREDIT).await;
+        }
+        *paid_at = Instant::now().max(*paid_at) + PENALTY;
+        Turn(paid_at)
+    }
+}
+
+impl Turn<'_> {
+    /// Takes back this attempt's penalty, and no other: a login of one's own buys no guesses.
+    fn succeeded(mut self) {
+        *self.0 -= PENALTY;
+    }
 }

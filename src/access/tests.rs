@@ -168,3 +168,16 @@ async fn passwords_keep_their_hash() {
     let hex = hash.0.map(|byte| format!("{byte:02x}")).concat();
     assert_eq!(hex, "d2ab07b39ef7f8b806227cd86fbb11aa5393066a98e17eacacd126eb26e9276d");
 }
+
+#[tokio::test(start_paused = true)]
+async fn failures_slow_down_and_successes_do_not() {
+    let (throttle, began) = (Throttle::new(), Instant::now());
+    let source = |host| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, host]);
+    for _ in 0..100 {
+        throttle.turn(source(1), None).await.succeeded();
+    }
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    // At once, from many addresses of one network.
+    join_all((0..30).map(async |host| drop(throttle.turn(source(host), None).await))).await;
+    assert_eq!(began.elapsed(), Duration::from_secs(20));
+}

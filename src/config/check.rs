@@ -10,10 +10,9 @@ use steadfast_raft::net::Address;
 use steadfast_raft::node::Settings;
 use steadfast_raft::transport::token::Token;
 
-use super::size::{Number, Size};
 use super::{
-    Config, ConfigError, HTTP_DEFAULT, Layer, PEER_DEFAULT, REDIS_CLUSTER_USUAL, REDIS_USUAL,
-    TlsSettings,
+    Config, ConfigError, HTTP_DEFAULT, Layer, Number, PEER_DEFAULT, REDIS_CLUSTER_USUAL,
+    REDIS_USUAL, Size, TlsSettings,
 };
 
 /// Shortest time between heartbeats.

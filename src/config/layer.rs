@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::ConfigError;
 use super::keys::{hint, key_of};
-use super::size::{Number, Size};
+use super::{ConfigError, Number, Size};
 
 /// What a variable of ours begins with.
 pub(super) const PREFIX: &str = "STEADFAST_";

@@ -8,21 +8,25 @@
 //! `--memory-max 512MiB`, `STEADFAST_MEMORY_MAX=512MiB`, `memory_max = "512MiB"`. A flag or a key of
 //! the file that is not known is refused: a misspelt bound must not be a missing bound. A variable is
 //! named in a warning, for images and scripts set some that are not meant for us.
+//!
+//! Settings that are numbers: in a file as numbers or as text, elsewhere as text.
 
 use std::ffi::OsString;
+use std::fmt;
+use std::marker::PhantomData;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::str::FromStr;
 
+use serde::de::{Deserialize, Deserializer, Error, Visitor};
 use steadfast_raft::net::Address;
 use steadfast_raft::node::Settings;
 use steadfast_raft::transport::token::Token;
 
 mod check;
-pub(crate) mod container;
 mod keys;
 mod layer;
-pub(crate) mod size;
 
 pub(crate) use keys::unknown;
 pub(crate) use layer::{Flags, HELP, Layer};
@@ -144,6 +148,91 @@ impl Config {
     /// Returns how clients are told to reach this node. As long as TLS is optional, some may not know its CA.
     pub(crate) fn scheme(&self) -> &'static str {
         if self.tls.as_ref().is_some_and(|tls| !tls.optional) { "https" } else { "http" }
+    }
+}
+
+/// A number of bytes: `4096`, `64KiB`, `512MiB`, `2GiB`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Size(pub(crate) u64);
+
+/// A whole number, such as of milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Number(pub(crate) u64);
+
+impl FromStr for Size {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let refuse =
+            || format!("\"{text}\" is no size; write bytes or KiB, MiB, GiB, TiB, such as 512MiB");
+        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+        let (number, unit) = text.split_at(digits);
+        let shift = match unit {
+            "" | "B" => 0,
+            "KiB" => 10,
+            "MiB" => 20,
+            "GiB" => 30,
+            "TiB" => 40,
+            _ => return Err(refuse()),
+        };
+        let bytes = number.parse().ok().and_then(|number: u64| number.checked_mul(1 << shift));
+        bytes.map(Self).ok_or_else(refuse)
+    }
+}
+
+impl FromStr for Number {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        let number = text.parse().ok().filter(|_| all_digits).map(Self);
+        number.ok_or_else(|| format!("\"{text}\" is no whole number"))
+    }
+}
+
+impl From<u64> for Size {
+    fn from(bytes: u64) -> Self {
+        Self(bytes)
+    }
+}
+
+impl From<u64> for Number {
+    fn from(number: u64) -> Self {
+        Self(number)
+    }
+}
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(NumberOrText(PhantomData))
+    }
+}
+
+impl<'de> Deserialize<'de> for Number {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(NumberOrText(PhantomData))
+    }
+}
+
+/// Takes a number as it is and reads a text as [`FromStr`] does.
+struct NumberOrText<T>(PhantomData<T>);
+
+impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for NumberOrText<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a number, or a text with a number and a unit")
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
+        match u64::try_from(number) {
+            Ok(number) => Ok(number.into()),
+            Err(_) => Err(E::custom("it must not be negative")),
+        }
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+        text.parse().map_err(E::custom)
     }
 }
 
@@ -372,7 +461,6 @@ mod tests {
 
     #[test]
     fn sizes_have_units() {
-        use super::size::Size;
         for (text, bytes) in [
             ("7", 7),
             ("7B", 7),

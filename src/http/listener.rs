@@ -30,8 +30,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::App;
 use super::capacity::{Capacity, ConnectionSlot};
-use super::client_stream::SharedReader;
-use super::connection;
+use super::connection::{self, SharedReader};
 use crate::access::Gate;
 use crate::tls::{ReadHalf, Tls};
 

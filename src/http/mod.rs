@@ -39,11 +39,18 @@ use steadfast_raft::node::api::Stages;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use self::body::Upload;
+use self::connection::Asker;
+use self::listener::Draining;
+use self::metrics::Metrics;
+use self::routes::{Handled, Route};
+use crate::access::{Gate, Login};
+use crate::tls::Tls;
+
 mod auth;
 mod body;
 mod bulk;
 mod capacity;
-mod client_stream;
 mod connection;
 mod control;
 mod events;
@@ -58,18 +65,9 @@ mod ops;
 mod problem;
 mod query;
 mod routes;
-mod upload;
 
 pub(crate) use capacity::Capacity;
-use connection::Asker;
-use listener::Draining;
 pub(crate) use listener::Server;
-use metrics::Metrics;
-use routes::{Handled, Route};
-use upload::Upload;
-
-use crate::access::{Gate, Login};
-use crate::tls::Tls;
 
 /// Routes whose answers are about keys, as metrics name them.
 const ABOUT_KEYS: [&str; 8] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command"];

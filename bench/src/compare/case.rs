@@ -1,6 +1,6 @@
 //! The loads that servers are compared by.
 
-use crate::servers::spec::Kind;
+use crate::servers::Kind;
 use crate::target::Route;
 use crate::wire::Protocol;
 

@@ -11,17 +11,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use self::case::Case;
 use crate::error::BenchError;
 use crate::load::{Choice, Length, Load, Outcome};
 use crate::machine::Usage;
-use crate::servers::spec::{Kind, Spec};
-use crate::servers::{Disk, Fleet, Site};
+use crate::servers::{Disk, Fleet, Kind, Site, Spec};
 use crate::units::{self, digits3, grouped, shown};
 use crate::wire::{Protocol, Shape};
 
 pub(crate) mod case;
-
-use case::Case;
 
 /// What `--help` says first.
 pub(crate) const HELP: &str = "\

@@ -20,7 +20,6 @@ use crate::units::{self, digits3, grouped, shown};
 use crate::wire::Protocol;
 
 pub(crate) mod page;
-pub(crate) mod plot;
 
 /// A thread that was busy for so much of the time may have been what kept the servers waiting.
 const BUSY_MAX: f64 = 0.9;

@@ -9,8 +9,7 @@ use steadfast_cli::api::routing::Routing;
 use steadfast_cli::command::tool;
 
 use super::process::{NOT_FOR_SERVERS, Server, Start};
-use super::spec::{Kind, Spec};
-use super::{Fleet, Listener, Site, ports};
+use super::{Fleet, Kind, Listener, Site, Spec, ports};
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
 use crate::target::{Endpoint, Route, read_tls};

@@ -50,7 +50,6 @@ pub mod kv;
 pub mod list;
 pub mod many;
 pub mod membership;
-mod namespace;
 mod route;
 pub mod tls;
 pub mod token;

@@ -1,9 +1,12 @@
 //! Calls about users, their tokens, and roles. They are for administrators.
+//!
+//! Calls about namespaces. They are for administrators.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 
 use super::{Call, Client, ClientError};
+use crate::api::namespace::{NamespaceRequest, NamespacesView};
 use crate::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-').remove(b'@');
@@ -60,4 +63,27 @@ impl Client {
 pub(super) fn path(parts: &[&str]) -> String {
     let parts = parts.iter().map(|part| utf8_percent_encode(part, ESCAPED).to_string());
     format!("/v1/{}", parts.collect::<Vec<_>>().join("/"))
+}
+
+impl Client {
+    /// Returns all namespaces.
+    pub async fn namespaces(&self) -> Result<NamespacesView, ClientError> {
+        let call = Call { takes_timeout: false, ..Call::new(Method::GET, path(&["namespaces"])) };
+        self.send(call).await?.json(false)
+    }
+
+    /// Creates a namespace, or replaces all its settings.
+    pub async fn set_namespace(
+        &self,
+        name: &str,
+        settings: &NamespaceRequest,
+    ) -> Result<NamespacesView, ClientError> {
+        let call = Call::post_json(path(&["namespaces", name]), settings);
+        self.send(Call { method: Method::PUT, ..call }).await?.json(true)
+    }
+
+    /// Deletes a namespace. Its keys stay.
+    pub async fn delete_namespace(&self, name: &str) -> Result<NamespacesView, ClientError> {
+        self.send(Call::new(Method::DELETE, path(&["namespaces", name]))).await?.json(true)
+    }
 }

@@ -23,16 +23,12 @@ pub mod cache;
 pub mod cluster;
 pub mod export;
 pub mod import;
-pub mod namespace;
 pub mod node;
-pub mod placement;
 pub mod read;
 pub mod shard;
 mod text;
 pub mod tool;
 pub mod users;
-pub mod version;
-pub mod watch;
 pub mod write;
 
 #[cfg(test)]
@@ -126,14 +122,14 @@ pub enum Command {
     #[command(subcommand, long_about = node::HELP)]
     Node(node::Node),
     /// Stop replicas from moving, and let them move again
-    #[command(subcommand, long_about = placement::HELP)]
-    Placement(placement::Placement),
+    #[command(subcommand, long_about = node::PLACEMENT_HELP)]
+    Placement(node::Placement),
     /// Show how the cluster does as a cache
     #[command(subcommand, long_about = cache::HELP)]
     Cache(cache::Cache),
     /// Give key prefixes their own quota, eviction policy and time to live
-    #[command(subcommand, long_about = namespace::HELP)]
-    Namespace(namespace::Namespace),
+    #[command(subcommand, long_about = cache::NAMESPACE_HELP)]
+    Namespace(cache::Namespace),
     /// Look at single shards, move their leaders, snapshot them
     #[command(subcommand, long_about = shard::HELP)]
     Shard(shard::Shard),
@@ -159,8 +155,8 @@ pub enum Command {
     #[command(long_about = read::LIST_HELP)]
     List(read::List),
     /// Print changes of keys as they happen
-    #[command(long_about = watch::HELP)]
-    Watch(watch::Watch),
+    #[command(long_about = read::WATCH_HELP)]
+    Watch(read::Watch),
     /// Show which keys are largest, or used most
     #[command(long_about = cache::KEYS_HELP)]
     Keys(cache::Keys),
@@ -186,8 +182,8 @@ pub enum Command {
     #[command(long_about = import::HELP)]
     Import(import::Import),
     /// Print the version of this program, and that of a node if one can be reached
-    #[command(long_about = version::HELP)]
-    Version(version::Version),
+    #[command(long_about = cluster::VERSION_HELP)]
+    Version(cluster::Version),
 }
 
 /// Why a command failed.

@@ -1,4 +1,6 @@
 //! How the cluster does as a cache, printed.
+//!
+//! The settings of namespaces, printed.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +9,8 @@ use serde::Serialize;
 use super::style::Style;
 use super::tables::fitted;
 use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
-use crate::api::namespace::NamespaceStats;
+use crate::api::duration::format_ms;
+use crate::api::namespace::{NamespaceStats, NamespacesView};
 
 /// Bytes of a MiB.
 const MIB: f64 = (1 << 20) as f64;
@@ -140,6 +143,38 @@ impl TopReport {
 /// Says who did not answer, if anybody.
 pub(super) fn missing(silent: &[String]) -> Option<String> {
     (!silent.is_empty()).then(|| format!("no answer from {}", silent.join(", ")))
+}
+
+/// Returns them for people.
+pub(super) fn namespace_table(view: &NamespacesView, style: Style) -> String {
+    if view.namespaces.is_empty() {
+        return "no namespaces".to_owned();
+    }
+    let rows = view.namespaces.iter().map(|(name, it)| {
+        let settings = [
+            it.quota_bytes.map(exact_size),
+            it.policy.clone(),
+            it.default_ttl_ms.map(format_ms),
+            it.max_value_bytes.map(exact_size),
+        ];
+        let settings = settings.map(|setting| setting.unwrap_or_else(|| "-".to_owned()));
+        [name.clone(), it.prefix.clone()].into_iter().chain(settings).collect()
+    });
+    let header = ["NAMESPACE", "PREFIX", "QUOTA", "POLICY", "DEFAULT TTL", "MAX VALUE"];
+    fitted(&header, rows.collect(), &[], style)
+}
+
+/// Returns their names, for scripts.
+pub(super) fn namespace_names(view: &NamespacesView) -> Vec<u8> {
+    view.namespaces.keys().flat_map(|name| [name.as_bytes(), b"\n"].concat()).collect()
+}
+
+/// Writes a size in the largest unit that loses nothing.
+fn exact_size(bytes: u64) -> String {
+    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    let (shift, unit) =
+        units.find(|(shift, _)| *shift <= bytes.trailing_zeros()).unwrap_or((0, "B"));
+    format!("{}{unit}", bytes >> shift)
 }
 
 #[cfg(test)]

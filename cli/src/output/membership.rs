@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::nodes::size;
 use super::style::Style;
-use super::tables;
+use super::tables::{self, size};
 use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, State};
 use crate::client::membership::Change;
 use crate::exit::Exit;

@@ -17,12 +17,9 @@ use crate::exit::Exit;
 pub mod cache;
 pub mod data;
 pub mod membership;
-mod namespace;
-pub(crate) mod nodes;
-pub mod skipped;
 pub mod stopped;
 pub mod style;
-mod tables;
+pub(crate) mod tables;
 mod topology;
 pub mod users;
 pub mod visible;
@@ -234,13 +231,13 @@ Self::Access(access) => access.talk(),
             Self::Membership(membership) => membership.write_table(style, out),
             Self::Founded { answer, .. } => writeln!(out, "cluster {}", answer.cluster),
             Self::Eviction(eviction) => writeln!(out, "{}", eviction.policy),
-            Self::Namespaces(view) => writeln!(out, "{}", namespace::table(view, style)),
+            Self::Namespaces(view) => writeln!(out, "{}", cache::namespace_table(view, style)),
             Self::Cache(report) => writeln!(out, "{}", report.table(style)),
             Self::TopKeys(report) => writeln!(out, "{}", report.table(style)),
             Self::Status(report) => tables::status(report, style, out),
             Self::Topology(report) => topology::write(report, style, out),
             Self::Waited { report, .. } => tables::headline(report, style, out),
-            Self::Nodes(view) => writeln!(out, "{}", nodes::table(view, style)),
+            Self::Nodes(view) => writeln!(out, "{}", tables::node_list(view, style)),
             Self::Shards(shards) => writeln!(out, "{}", tables::shards(shards, style)),
             Self::Shard(shard) => tables::shard(shard, style, out),
             Self::Transferred(answer) => {
@@ -273,7 +270,7 @@ Self::Access(access) => access.talk(),
             Self::Membership(membership) => membership.raw(),
             Self::Founded { answer, .. } => answer.cluster.clone().into_bytes(),
             Self::Eviction(eviction) => eviction.policy.clone().into_bytes(),
-            Self::Namespaces(view) => namespace::raw(view),
+            Self::Namespaces(view) => cache::namespace_names(view),
             Self::Cache(report) => {
                 report.hit_ratio.map(|ratio| ratio.to_string()).unwrap_or_default().into_bytes()
             }

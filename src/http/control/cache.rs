@@ -1,22 +1,27 @@
 //! How the cluster does as a cache, as far as this node knows.
+//!
+//! Which keys go when a node is full.
 
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
+use axum::response::Response;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::cache::{CacheView, TopKey, TopKeys};
+use steadfast_cli::api::cluster::Eviction;
 use steadfast_cli::api::key::{Shown, shown};
 use steadfast_cli::api::namespace::NamespaceStats;
 use steadfast_cli::api::problem::Problem;
+use steadfast_raft::command::eviction::{NoPolicy, Policy};
 use steadfast_raft::limits;
 use steadfast_raft::node::cache::Rank;
 use steadfast_raft::shard::namespaces::NamespaceCounts;
 
-use super::json;
-use crate::http::App;
+use super::{json, setting};
 use crate::http::connection::Asker;
-use crate::http::problem::refused;
+use crate::http::problem::{Wanted, refused, request_error};
 use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
+use crate::http::{App, auth};
 
 /// How many keys are told if nobody says.
 const KEYS_DEFAULT: usize = 20;
@@ -82,8 +87,42 @@ fn parse(uri: &Uri) -> Result<(Rank, usize), Box<Problem>> {
     Ok((rank, count))
 }
 
+const EXAMPLE: &str = "send {\"policy\": \"allkeys-lfu\"} as application/json";
+
+/// Shows the policy, as this node knows it.
+pub(in crate::http) fn show_eviction(app: &App) -> Handled {
+    Ok(policy_response(app.node.eviction()))
+}
+
+/// Changes the policy.
+pub(in crate::http) fn set_eviction<'a>(
+    app: &'a App,
+    _: &'a Asker,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
+    Box::pin(async move {
+        let (asked, deadline): (Eviction, _) = setting::read(app, request, EXAMPLE).await?;
+        let policy = parse_policy(&asked.policy)?;
+        let set = app.node.set_eviction(policy, deadline).await;
+        set.map_err(|error| request_error(&error, Wanted::Write, &app.node.status()))?;
+        Ok(auth::audited(policy_response(policy), policy.to_string()))
+    })
+}
+
+fn parse_policy(name: &str) -> Result<Policy, Box<Problem>> {
+    name.parse().map_err(|error: NoPolicy| {
+        refused(400, "bad-policy", "There is no such policy", error.to_string(), EXAMPLE)
+    })
+}
+
+fn policy_response(policy: Policy) -> Response {
+    json(StatusCode::OK, &Eviction { policy: policy.name().to_owned() })
+}
+
 #[cfg(test)]
 mod tests {
+    use steadfast_cli::api::cluster::POLICIES;
+
     use super::*;
 
     #[test]
@@ -97,5 +136,11 @@ mod tests {
         for bad in ["?by=name", "?limit=0", "?limit=1001", "?limit=x"] {
             assert_eq!(parsed(bad), Err("bad-parameter".to_owned()), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_command_line_knows_the_same_policies() {
+        let (names, aliases) = (Policy::ALL.map(Policy::name), Policy::ALIASES.map(|it| it.0));
+        assert_eq!(POLICIES[..], [&names[..], &aliases].concat());
     }
 }

@@ -32,7 +32,6 @@ use super::{App, auth, body, head, listener, text};
 use crate::tls::Tls;
 
 pub(super) mod cache;
-pub(super) mod eviction;
 mod init;
 pub(super) mod membership;
 pub(super) mod namespaces;

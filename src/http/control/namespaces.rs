@@ -13,7 +13,7 @@ use steadfast_raft::node::api::RequestError;
 
 use super::users::names;
 use super::{json, setting};
-use crate::config::size::Size;
+use crate::config::Size;
 use crate::http::auth::audited;
 use crate::http::connection::Asker;
 use crate::http::problem::{Wanted, refused, request_error};

@@ -15,7 +15,7 @@ use steadfast_raft::types::Key;
 use tokio::time::Instant;
 
 use super::problem::refused;
-use super::{body, condition, request, target};
+use super::{body, condition, request};
 use crate::http::auth;
 use crate::http::query::Name;
 
@@ -43,7 +43,7 @@ impl Parameters {
         let query = request::query(uri, PATH, &[Name::Timeout])?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         let condition = condition::of_put(headers)?;
-        let key = target::key(uri, PATH, &query)?;
+        let key = request::target_key(uri, PATH, &query)?;
         body::check_length(headers, BODY_BYTES_MAX)?;
         Ok(Self { key, condition, timeout, route })
     }

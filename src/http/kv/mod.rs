@@ -23,7 +23,6 @@ mod condition;
 mod incr;
 mod lease;
 mod request;
-mod target;
 mod txn;
 mod wait;
 

@@ -1,23 +1,31 @@
 //! A request about a key, typed: all bad input stops here.
+//!
+//! The key in a request's target: everything after `/v1/kv/` (or the `/v1/incr/` of another route),
+//! decoded once, any bytes.
+//!
+//! The path is read raw. A router would decode it, merge slashes or refuse what is no UTF-8, and
+//! then two keys would be one.
 
 use std::time::Duration;
 
 use axum::http::header::CONTENT_RANGE;
 use axum::http::{HeaderMap, Uri};
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::{duration, header, key};
+use bytes::Bytes;
+use steadfast_cli::api::key::{self, from_key64, needs_key64, percent_decode, to_key64};
+use steadfast_cli::api::problem::{Problem, code};
+use steadfast_cli::api::{duration, header};
 use steadfast_raft::command::Condition;
 use steadfast_raft::limits;
 use steadfast_raft::node::api::{Consistency, Route};
 use steadfast_raft::types::{Key, Revision, TtlMs};
 
+use super::body;
 use super::condition::{self, Versions};
 use super::lease::{Fetch, Times};
-use super::problem::refused;
 use super::wait::Wait;
-use super::{body, target};
 use crate::http::auth;
-use crate::http::query::{Name, Query};
+use crate::http::problem::refused;
+use crate::http::query::{Name, Query, bad_escape};
 
 const READ_PARAMETERS: [Name; 9] = [
     Name::Consistency,
@@ -86,7 +94,7 @@ pub(super) fn get(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Prob
     let consistency = consistency(&query)?;
     let versions = condition::of_read(headers)?;
     let longest = query.get(Name::Wait).map(|text| wait(text, consistency)).transpose()?;
-    let key = target::key(uri, key::PATH, &query)?;
+    let key = target_key(uri, key::PATH, &query)?;
     let wait = |longest| Wait { key: key.clone(), versions: versions.clone(), longest, timeout };
     let operation = match (times(&query, consistency)?, longest) {
         (Some(times), longest) => {
@@ -169,7 +177,7 @@ pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Prob
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let ttl = query.get(Name::Ttl).map(ttl).transpose()?;
     let condition = condition::of_put(headers)?;
-    let key = target::key(uri, key::PATH, &query)?;
+    let key = target_key(uri, key::PATH, &query)?;
     check_whole(headers)?;
     body::check_length(headers, limits::VALUE_BYTES_MAX)?;
     Ok(Parameters { operation: Operation::Put { key, ttl, condition }, timeout, route })
@@ -190,7 +198,7 @@ pub(super) fn delete(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<P
     let query = query(uri, key::PATH, &[Name::Timeout])?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let condition = condition::of_delete(headers)?;
-    let key = target::key(uri, key::PATH, &query)?;
+    let key = target_key(uri, key::PATH, &query)?;
     Ok(Parameters { operation: Operation::Delete { key, condition }, timeout, route })
 }
 
@@ -203,7 +211,7 @@ pub(super) fn query<'a>(
     if uri.query().is_none() {
         return Ok(Query::default());
     }
-    let key64: &[Name] = if target::in_path(uri, route) { &[] } else { &[Name::Key64] };
+    let key64: &[Name] = if key_in_path(uri, route) { &[] } else { &[Name::Key64] };
     Query::parse(uri, &[key64, known].concat())
 }
 
@@ -292,6 +300,52 @@ pub(in crate::http) fn route(headers: &HeaderMap) -> Result<Route, Box<Problem>>
             Err(refused(400, "bad-route", "This route cannot be taken", detail, hint))
         }
     }
+}
+
+/// Returns whether the path, rather than the query, names the key.
+pub(super) fn key_in_path(uri: &Uri, route: &str) -> bool {
+    uri.path().len() > route.len()
+}
+
+/// Returns the key that a target of `route` names.
+pub(super) fn target_key(uri: &Uri, route: &str, query: &Query<'_>) -> Result<Key, Box<Problem>> {
+    let bytes = match uri.path().strip_prefix(route).and_then(|rest| rest.strip_prefix('/')) {
+        Some(raw) => from_path(raw, route, uri)?,
+        None => from_query(route, query)?,
+    };
+    Key::try_from(bytes).map_err(|error| {
+        let hint = format!("name a key of that length: {route}/KEY");
+        refused(400, "bad-key", "The key cannot be used", error.to_string(), hint)
+    })
+}
+
+fn from_path(raw: &str, route: &str, uri: &Uri) -> Result<Bytes, Box<Problem>> {
+    let key = percent_decode(raw).ok_or_else(|| bad_escape(raw))?;
+    if !key.is_empty() && needs_key64(&key) {
+        return Err(needs_key64_problem(&key, route, uri));
+    }
+    Ok(Bytes::copy_from_slice(&key))
+}
+
+fn from_query(route: &str, query: &Query<'_>) -> Result<Bytes, Box<Problem>> {
+    let refuse = |detail: &str| {
+        let hint = format!("send {route}/KEY, or {route}?key64= and the base64url of the key");
+        refused(400, "bad-key64", "The key cannot be read", detail, hint)
+    };
+    let Some(text) = query.get(Name::Key64) else { return Err(refuse("no key is named")) };
+    from_key64(text.as_bytes()).map(Bytes::from).ok_or_else(|| refuse("key64 is no base64url"))
+}
+
+/// Says which target to use for a key that proxies and browsers would rewrite.
+fn needs_key64_problem(key: &[u8], route: &str, uri: &Uri) -> Box<Problem> {
+    let rest = uri.query().map(|query| format!("&{query}")).unwrap_or_default();
+    refused(
+        400,
+        code::KEY_NEEDS_KEY64,
+        "The key cannot be sent in a path",
+        "a segment of it is empty, \".\" or \"..\", which proxies and browsers rewrite",
+        format!("use {route}?key64={}{rest}", to_key64(key)),
+    )
 }
 
 #[cfg(test)]
@@ -408,7 +462,7 @@ mod tests {
             let hint = problem.hint.expect("the URL");
             let url = hint.strip_prefix("use ").expect("the URL");
             assert_eq!(url, format!("/v1/kv?key64={key64}"));
-            check_key(url, &key::from_key64(key64.as_bytes()).expect("base64"));
+            check_key(url, &from_key64(key64.as_bytes()).expect("base64"));
         }
         let problem = refused_with(&["PUT /v1/kv/a/?ttl=1s"], 400, "key-needs-key64");
         assert_eq!(problem.hint.as_deref(), Some("use /v1/kv?key64=YS8&ttl=1s"));

@@ -532,9 +532,11 @@ mod tests {
         for entry in fs::read_dir(folder).expect("it is there") {
             let path = entry.expect("a file").path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            if path.is_dir() && !["openapi", "tests"].contains(&name) {
+            if path.is_dir() && name != "tests" {
                 sources(&path, found);
-            } else if name.ends_with(".rs") && !["tests.rs", "codes.rs"].contains(&name) {
+            } else if name.ends_with(".rs")
+                && !["tests.rs", "codes.rs", "openapi.rs"].contains(&name)
+            {
                 let text = fs::read_to_string(&path).expect("text");
                 found.push_str(text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default());
             }

@@ -22,9 +22,9 @@ use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
 use steadfast_raft::data::access::Need;
 
 use super::{Answer, Body, Handled, Handler, Route, namespaces};
-use crate::http::control::{cache, eviction, membership, users};
+use crate::http::control::{self, cache, membership, users};
 use crate::http::events::{channels, watch};
-use crate::http::{App, bulk, control, kv, list, many};
+use crate::http::{App, bulk, kv, list, many};
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
 const GO_THERE: (u16, &str, Answer) = (307, "Another node leads: ask at Location.", Answer::Empty);
@@ -497,13 +497,13 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "cluster",
         "eviction",
         "Which keys go when a node is full.",
-        eviction::show,
+        cache::show_eviction,
         &[(200, "The policy.", Answer::Json(SchemaGenerator::subschema_for::<Eviction>))],
     ),
     Route {
         method: "PUT",
         path: "/v1/eviction",
-        handler: Handler::Call(eviction::set),
+        handler: Handler::Call(cache::set_eviction),
         label: "cluster",
         need: Need::Admin,
         name: "setEviction",

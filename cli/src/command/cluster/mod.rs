@@ -1,4 +1,6 @@
 //! `steadfast cluster`, and the commands below it.
+//!
+//! `steadfast version`
 
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use self::report::Verdict;
 use self::survey::survey;
 use super::CommandError;
-use super::node::change_options::follow;
+use super::node::follow;
 use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT};
 use crate::api::membership::State;
 use crate::client::{Client, ClientError};
@@ -268,5 +270,25 @@ impl Topology {
     /// Carries it out.
     pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, ClientError> {
         Ok(Output::Topology(survey(client).await?))
+    }
+}
+
+/// What `--help` says first.
+pub(super) const VERSION_HELP: &str = "\
+Prints the version of this program, and that of a node if one can be reached.
+
+Examples:
+  steadfast version
+  steadfast version -o json";
+
+/// Prints versions.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Version {}
+
+impl Version {
+    /// Carries it out. That no node answers is no failure: this program has a version anyway.
+    pub(super) async fn run(self, client: &Client) -> Output {
+        let node = client.version().await.map(|node| node.version).ok();
+        Output::Version { program: env!("CARGO_PKG_VERSION").to_owned(), node }
     }
 }

@@ -19,16 +19,15 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::objects::Objects;
-use super::redis::Dump;
-use super::redis::rdb;
 use super::redis::server::{Place, Server};
+use super::redis::{Dump, rdb};
 use super::table::Table;
 use crate::api::bulk::{FORMAT, Line, Manifest};
 use crate::api::key::from_key64;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::command::export::{is_key, is_more};
 use crate::command::{CommandError, text};
-use crate::output::skipped::SkippedKeys;
+use crate::output::data::SkippedKeys;
 
 /// Longest line: more than any key and value take.
 pub(super) const LINE_BYTES_MAX: u64 = 8 << 20;

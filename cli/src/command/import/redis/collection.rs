@@ -6,8 +6,7 @@
 use std::io::{self, Read};
 use std::str::FromStr;
 
-use super::compact::{Decoder, intset, listpack, ziplist};
-use super::packed::{Packed, garbled};
+use super::packed::{Decoder, Packed, garbled, intset, listpack, ziplist};
 use super::{Held, stream};
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;

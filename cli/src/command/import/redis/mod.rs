@@ -12,10 +12,9 @@ use std::io::{self, ErrorKind, Read};
 use self::rdb::Rdb;
 use crate::api::bulk::Line;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::output::skipped::SkippedKeys;
+use crate::output::data::SkippedKeys;
 
 mod collection;
-mod compact;
 mod connection;
 mod packed;
 pub(super) mod rdb;

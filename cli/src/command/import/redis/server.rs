@@ -16,7 +16,7 @@ use super::{Entry, Held, Lives, TEXT_BYTES_MAX, Text, rdb};
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::command::CommandError;
-use crate::output::skipped::SkippedKeys;
+use crate::output::data::SkippedKeys;
 
 /// What redis-cli takes a password from.
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use super::collection::{Reader, malformed, parse};
-use super::compact::listpack;
+use super::packed::listpack;
 use crate::api::KEY_BYTES_MAX;
 
 /// The RDB types that brought counters (Redis 7.0), the time a consumer was active (7.2), and producer ids (8.6).

@@ -7,6 +7,10 @@
 //! ```
 //!
 //! Whoever was answered may go: `GET /v1/operations/{id}` says how far it has come, at any node.
+//!
+//! What is planned and what goes on, as wire types.
+//!
+//! Why nothing has begun, and what would help.
 
 use std::net::IpAddr;
 
@@ -16,13 +20,16 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::membership::{
-    JoinRequest, OPERATIONS_PATH, Operations, REASON_BYTES_MAX, Unsafe,
+    Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan,
+    PlannedChange, REASON_BYTES_MAX, State, Unsafe,
 };
 use steadfast_cli::api::problem::{Problem, code};
+use steadfast_raft::command::membership::Request as Requested;
 use steadfast_raft::limits;
 use steadfast_raft::net::Address;
 use steadfast_raft::node::Node;
-use steadfast_raft::node::changes::{ChangeError, ChangeRequest};
+use steadfast_raft::node::changes::{self, ChangeError, ChangeRequest};
+use steadfast_raft::node::placement::plan;
 use steadfast_raft::node::progress::Progress;
 use steadfast_raft::types::{Epoch, NodeId, OperationId};
 use tokio::time::Instant;
@@ -30,12 +37,11 @@ use tokio::time::Instant;
 use super::{init, json, no_parameters, no_such_node};
 use crate::http::connection::Asker;
 use crate::http::list::{bad_parameter, flag};
-use crate::http::problem::{extended, no_cluster, refused};
+use crate::http::problem::{extended, no_cluster, refused, unavailable, unfinished};
 use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, auth, body};
 
-mod answer;
 /// Longest body: an address, a number and their names.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
@@ -50,7 +56,7 @@ struct ChangeOptions {
     dry_run: bool,
     /// The version of the plan that the operator has seen.
     planned: Option<Epoch>,
-    /// Who asks, and why: see [`answer::by`].
+    /// Who asks, and why: see [`requester`].
     by: String,
     deadline: Instant,
 }
@@ -112,7 +118,7 @@ pub(in crate::http) fn resume<'a>(
 /// Shows what was asked for of late.
 pub(in crate::http) fn operations(app: &App) -> Handled {
     member(&app.node)?;
-    let operations = app.node.operations().iter().map(answer::of_operation).collect();
+    let operations = app.node.operations().iter().map(of_operation).collect();
     Ok(json(StatusCode::OK, &Operations { operations }))
 }
 
@@ -128,7 +134,7 @@ pub(in crate::http) fn operation<'a>(
         let id = request.uri().path().rsplit('/').next().unwrap_or_default();
         let known = number(id).and_then(|id| app.node.progress(OperationId(id)));
         let known = known.ok_or_else(|| no_such_operation(id))?;
-        Ok(json(StatusCode::OK, &answer::of_operation(&known)))
+        Ok(json(StatusCode::OK, &of_operation(&known)))
     })
 }
 
@@ -175,24 +181,24 @@ async fn change_all(app: &App, asker: &Asker, request: Request, asked: ChangeReq
 async fn carry_out(node: &Node, asked: &ChangeRequest, options: &ChangeOptions) -> Handled {
     let begun = if options.dry_run {
         let plan = node.plan(asked, options.planned, options.deadline).await;
-        plan.map(|plan| json(StatusCode::OK, &answer::of_plan(&plan, asked)))
+        plan.map(|plan| json(StatusCode::OK, &of_plan(&plan, asked)))
     } else {
         let begun = node.begin(asked, &options.by, options.planned, options.deadline).await;
         begun.map(|begun| accepted(&begun))
     };
     begun.or_else(|error| {
         if let ChangeError::Already(already) = &error {
-            return Ok(json(StatusCode::OK, &answer::of_already(already)));
+            return Ok(json(StatusCode::OK, &of_already(already)));
         }
-        let problem = answer::of(&error, asked);
+        let problem = of(&error, asked);
         let ChangeError::Unsafe(plan) = &error else { return Err(problem) };
-        let plan = answer::of_plan(plan, asked);
+        let plan = of_plan(plan, asked);
         Ok(extended(problem.status, &Unsafe { problem: *problem, plan }))
     })
 }
 
 fn accepted(begun: &Progress) -> Response {
-    let mut response = json(StatusCode::ACCEPTED, &answer::of_operation(begun));
+    let mut response = json(StatusCode::ACCEPTED, &of_operation(begun));
     let location = format!("{OPERATIONS_PATH}/{}", begun.operation);
     let location = HeaderValue::try_from(location).expect("a path and a number");
     response.headers_mut().insert(LOCATION, location);
@@ -212,7 +218,7 @@ impl ChangeOptions {
         Ok(Self {
             dry_run: flag(&query, Name::DryRun)?,
             planned: planned.transpose()?,
-            by: answer::by(sender, reason(&query)?),
+            by: requester(sender, reason(&query)?),
             deadline: started + query.timeout(limits::CHANGE_TIMEOUT_DEFAULT)?,
         })
     }
@@ -268,11 +274,173 @@ fn no_such_operation(id: &str) -> Box<Problem> {
     refused(404, code::NO_SUCH_OPERATION, "There is no such operation", detail, hint)
 }
 
+/// Returns what would come of what was asked for.
+fn of_plan(plan: &plan::Plan, asked: &ChangeRequest) -> Plan {
+    let refused = !plan.blocked.is_empty();
+    Plan {
+        version: plan.at.0,
+        changes: plan.changes.iter().map(of_change).collect(),
+        blocked: plan.blocked.iter().map(of_blocked).collect(),
+        warnings: plan.warnings.clone(),
+        already: None,
+        hint: refused.then(|| way_out(plan, asked)),
+    }
+}
+
+/// Returns the plan for what is so already: there is nothing to do.
+fn of_already(already: &changes::Already) -> Plan {
+    let operation = already.operation.as_ref().map(of_operation);
+    Plan {
+        version: already.at.0,
+        changes: Vec::new(),
+        blocked: Vec::new(),
+        warnings: operation.iter().flat_map(|it| it.warnings.clone()).collect(),
+        already: Some(Already { why: already.why.clone(), operation }),
+        hint: None,
+    }
+}
+
+fn of_change(change: &plan::PlannedChange) -> PlannedChange {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    PlannedChange {
+        shard: change.shard.0,
+        from: ids(&change.from),
+        to: ids(&change.to),
+        reachable: count(change.reachable),
+        can_lose: count(change.tolerates),
+        bytes: change.bytes,
+    }
+}
+
+fn of_blocked(blocked: &plan::Blocked) -> Blocked {
+    Blocked { shard: blocked.shard.0, why: blocked.why.clone() }
+}
+
+/// Returns how far an operation has come.
+fn of_operation(progress: &Progress) -> Operation {
+    let Progress { operation, record, changes_left, bytes_left, waits_for, warnings } = progress;
+    let (kind, replaces, peer) = match &record.request {
+        Requested::Add { addresses, .. } => (Kind::Add, None, Some(&addresses.peer)),
+        Requested::Replace { node, addresses, .. } => {
+            (Kind::Replace, Some(node.0), Some(&addresses.peer))
+        }
+        Requested::Remove { .. } => (Kind::Remove, None, None),
+        Requested::Drain { .. } => (Kind::Drain, None, None),
+        Requested::Undrain { .. } => (Kind::Undrain, None, None),
+        Requested::Pause => (Kind::Pause, None, None),
+        Requested::Resume => (Kind::Resume, None, None),
+    };
+    let (sender, reason) = record.by.split_once(' ').unwrap_or((&record.by, ""));
+    let failed = record.ended.as_ref().and_then(|(_, failed)| failed.clone());
+    Operation {
+        id: operation.0,
+        kind,
+        node: record.node.map(|node| node.0),
+        replaces,
+        peer: peer.cloned(),
+        by: sender.to_owned(),
+        reason: Some(reason.to_owned()).filter(|reason| !reason.is_empty()),
+        begun_ms: record.begun.0,
+        ended_ms: record.ended.as_ref().map(|(ended, _)| ended.0),
+        state: match (&record.ended, &failed) {
+            (None, _) => State::Running,
+            (Some(_), None) => State::Done,
+            (Some(_), Some(_)) => State::Failed,
+        },
+        failed,
+        changes_made: record.changes_made,
+        changes_left: count(*changes_left),
+        bytes_left: *bytes_left,
+        waits_for: waits_for.clone(),
+        warnings: warnings.clone(),
+    }
+}
+
+/// Returns who asks and why, as the cluster's map keeps it: no address has a space.
+fn requester(sender: IpAddr, reason: &str) -> String {
+    if reason.is_empty() { sender.to_string() } else { format!("{sender} {reason}") }
+}
+
+fn count(of: usize) -> u32 {
+    u32::try_from(of).unwrap_or(u32::MAX)
+}
+
+/// How far the port for peers is above that for clients, where nobody chooses others.
+const PEER_PORT_ABOVE: u16 = 100;
+
+/// Says why what was asked for has not begun, or may not have.
+fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
+    let detail = error.to_string();
+    match error {
+        ChangeError::NoCluster => no_cluster(),
+        ChangeError::NoNode { .. } => no_such_node(&detail),
+        ChangeError::ClientPort(address) => {
+            let title = "The new node's address cannot be used";
+            refused(400, "bad-address", title, detail, peer_port(address, asked))
+        }
+        ChangeError::Already(_) | ChangeError::Conflict(_) => {
+            let hint = "see `steadfast cluster status` and `steadfast cluster history`";
+            refused(409, "change-conflict", "That cannot be done as things are", detail, hint)
+        }
+        ChangeError::Unsafe(plan) => {
+            let title = "The cluster refuses what would not be safe";
+            refused(409, code::UNSAFE_CHANGE, title, detail, way_out(plan, asked))
+        }
+        ChangeError::Outdated { .. } => refused(
+            412,
+            code::PLAN_OUTDATED,
+            "The cluster has changed since the plan was made",
+            detail,
+            "plan again, look at what has changed, and decide anew",
+        ),
+        ChangeError::Unavailable(_) => unavailable(
+            "change-unavailable",
+            "It has not begun",
+            detail,
+            "see that the nodes run and reach each other, then ask again",
+        ),
+        ChangeError::Unknown(_) => unfinished(
+            "change-unfinished",
+            "It may have begun",
+            detail,
+            "see `steadfast cluster history`; asking again does no harm, for nothing begins twice",
+        ),
+    }
+}
+
+/// Returns what was probably meant by a port where clients are served: most nodes have that of their
+/// peers a hundred above it.
+fn peer_port(named: &Address, asked: &ChangeRequest) -> String {
+    let probable = named.0.rsplit_once(':').and_then(|(host, port)| {
+        let port = port.parse::<u16>().ok()?.checked_add(PEER_PORT_ABOVE)?;
+        Some(format!("{host}:{port}"))
+    });
+    let peer = probable.unwrap_or_else(|| "PEER_HOST:PORT".to_owned());
+    let command = if let ChangeRequest::Replace { node, .. } = asked {
+        format!("steadfast node replace {} --with {peer}", node.0)
+    } else {
+        format!("steadfast node add {peer}")
+    };
+    format!("{command}   # unless its --peer names another port")
+}
+
+/// Returns what would work instead of what is refused.
+fn way_out(plan: &plan::Plan, asked: &ChangeRequest) -> String {
+    if !plan.blocked.iter().all(|blocked| blocked.wants_node) {
+        return "steadfast cluster status   # start what is down, then ask again".to_owned();
+    }
+    let add = "steadfast node add PEER_HOST:PORT";
+    if let ChangeRequest::Remove { node } = asked {
+        let replace = format!("steadfast node replace {} --with PEER_HOST:PORT", node.0);
+        return format!("{replace}   # or first: {add}");
+    }
+    format!("{add}   # then ask again")
+}
+
 #[cfg(test)]
 mod tests {
     use steadfast_cli::api::membership::{Kind, State};
     use steadfast_cli::api::problem::{Outcome, Retry};
-    use steadfast_raft::command::membership::Request as Asks;
     use steadfast_raft::command::meta::Addresses;
     use steadfast_raft::node::changes::Already;
     use steadfast_raft::node::placement::plan::{Blocked, Plan};
@@ -391,12 +559,12 @@ mod tests {
                 Retry::Safe,
             ),
         ] {
-            let problem = answer::of(&error, &REMOVE);
+            let problem = of(&error, &REMOVE);
             assert_eq!((problem.status, problem.code.as_str()), (status, code));
             assert_eq!((problem.outcome, problem.retry), (outcome, retry), "{code}");
             assert!(problem.hint.is_some(), "{code}");
         }
-        let hint = |wants_node| answer::of(&unsafe_change(wants_node), &REMOVE).hint;
+        let hint = |wants_node| of(&unsafe_change(wants_node), &REMOVE).hint;
         let works = hint(true).expect("there is one");
         assert!(works.starts_with("steadfast node replace 3 --with PEER_HOST:PORT"), "{works}");
         let works = hint(false).expect("there is one");
@@ -410,7 +578,7 @@ mod tests {
     fn join_at_a_client_port_suggests_the_peer_port() {
         let hint = |named: &str, asked: &ChangeRequest| {
             let error = ChangeError::ClientPort(Address(named.to_owned()));
-            let hint = answer::of(&error, asked).hint.expect("there is one");
+            let hint = of(&error, asked).hint.expect("there is one");
             hint.split("   #").next().expect("split gives one").to_owned()
         };
         let peer = Address("d:7301".to_owned());
@@ -430,7 +598,7 @@ mod tests {
     fn what_is_so_already_is_a_plan_without_changes() {
         let already =
             Already { at: Epoch(9), why: "n1 is drained already".into(), operation: None };
-        let plan = serde_json::to_value(answer::of_already(&already)).expect("JSON");
+        let plan = serde_json::to_value(of_already(&already)).expect("JSON");
         let expected = serde_json::json!({
             "version": 9, "changes": [], "blocked": [], "warnings": [],
             "already": { "why": "n1 is drained already", "operation": null },
@@ -441,13 +609,13 @@ mod tests {
     #[test]
     fn the_history_says_who_asked_and_why() {
         let addresses = Addresses { peer: "d:7401".to_owned(), http: String::new() };
-        let request = Asks::Replace { node: NodeId(2), addresses, zone: String::new() };
+        let request = Requested::Replace { node: NodeId(2), addresses, zone: String::new() };
         let mut progress = Progress {
             operation: OperationId(41),
             record: OperationRecord {
                 request,
                 node: Some(NodeId(4)),
-                by: answer::by([10, 0, 0, 7].into(), "new disk"),
+                by: requester([10, 0, 0, 7].into(), "new disk"),
                 begun: LogTime(1_000),
                 ended: None,
                 changes_made: 1,
@@ -457,7 +625,7 @@ mod tests {
             waits_for: None,
             warnings: Vec::new(),
         };
-        let running = answer::of_operation(&progress);
+        let running = of_operation(&progress);
         assert_eq!((running.kind, running.state), (Kind::Replace, State::Running));
         assert_eq!(
             (running.node, running.replaces, running.peer),
@@ -469,7 +637,7 @@ mod tests {
         );
         progress.record.ended = Some((LogTime(2_000), Some("it never answered".to_owned())));
         progress.record.by = "unknown".to_owned();
-        let failed = answer::of_operation(&progress);
+        let failed = of_operation(&progress);
         assert_eq!((failed.state, failed.ended_ms), (State::Failed, Some(2_000)));
         assert_eq!((failed.by.as_str(), failed.reason), ("unknown", None));
     }

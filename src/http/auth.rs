@@ -1,0 +1,433 @@
+//! Who may ask: logins by token or password, routes for administrators, TLS, and pages of other sites, which
+//! browsers let send requests in their visitors' name.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::extract::Request;
+use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use steadfast_cli::api::problem::{Problem, Retry};
+use steadfast_raft::data::access::{Need, Permission};
+use steadfast_raft::limits;
+use steadfast_raft::node::Node;
+use subtle::ConstantTimeEq;
+use tokio::time::Instant;
+
+use super::connection::Asker;
+use super::problem::{forbidden, refused, unavailable};
+use super::routes::{Handled, Route};
+use super::{App, body, mutates, outcome};
+use crate::access::audit::Actor;
+use crate::access::{self, DEFAULT_USER, Login, LoginError};
+use crate::tls::Tls;
+
+/// The header that last logged in on a connection, so that it is checked once. A proxy may send another each time.
+#[derive(Default)]
+pub(super) struct LastLogin(Mutex<Option<(Vec<u8>, Arc<Login>)>>);
+
+impl std::fmt::Debug for LastLogin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LastLogin(secret)")
+    }
+}
+
+impl LastLogin {
+    fn lock(&self) -> MutexGuard<'_, Option<(Vec<u8>, Arc<Login>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a change has set, on its way from a handler to the audit log.
+#[derive(Clone)]
+struct AuditDetail(String);
+
+/// Finds out who asks. `None`: nobody needs to say.
+pub(super) async fn log_in(
+    app: &App,
+    asker: &Asker,
+    route: Option<&Route>,
+    headers: &HeaderMap,
+) -> Result<Option<Arc<Login>>, Box<Problem>> {
+    let source = asker.client.address;
+    let header = headers.get(AUTHORIZATION).map(|it| it.as_bytes()).unwrap_or_default();
+    if let Some((last, login)) = &*asker.last_login.lock()
+        && bool::from(last.ct_eq(header))
+        && login.is_valid()
+    {
+        return Ok(Some(Arc::clone(login)));
+    }
+    if header.is_empty() && !app.node.token().is_set() || access::has_no_secrets(&app.node) {
+        return Ok(None);
+    }
+    let Some((name, secret)) = credentials(header) else {
+        app.gate.audit.refused(&Actor::unknown(source), "auth", route.map_or("none", |it| it.name));
+        return Err(unauthorized("this cluster wants a token, and none was sent"));
+    };
+    *asker.last_login.lock() = None;
+    let login = Box::pin(app.gate.log_in(&app.node, source, name.as_deref(), &secret)).await;
+    let login = Arc::new(login.map_err(|error| match error {
+        LoginError::Wrong => unauthorized(&error.to_string()),
+        LoginError::Throttled => {
+            let hint = "wait and retry; the audit log shows whose logins fail. A token never waits";
+            let problem =
+                refused(429, "too-many-logins", "Too many logins", error.to_string(), hint);
+            Box::new(Problem { retry: Retry::Safe, ..*problem })
+        }
+        LoginError::NotReady(_) => unavailable(
+            "not-ready",
+            "This node is not ready",
+            error.to_string(),
+            "retry, or ask another node",
+        ),
+    })?);
+    *asker.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
+    Ok(Some(login))
+}
+
+/// Returns the name, if there is one, and the secret of an `Authorization` header.
+fn credentials(header: &[u8]) -> Option<(Option<Vec<u8>>, Vec<u8>)> {
+    let (scheme, rest) = header.split_at(header.iter().position(|byte| *byte == b' ')?);
+    if scheme.eq_ignore_ascii_case(b"Bearer") {
+        return Some((None, rest.trim_ascii().to_vec()));
+    }
+    let pair = STANDARD
+        .decode(rest.trim_ascii())
+        .ok()
+        .filter(|_| scheme.eq_ignore_ascii_case(b"Basic"))?;
+    // Some clients send Latin-1.
+    let pair = String::from_utf8(pair)
+        .unwrap_or_else(|it| it.as_bytes().iter().copied().map(char::from).collect());
+    let (name, secret) = pair.split_once(':')?;
+    Some((Some(name.into()), secret.into()))
+}
+
+fn unauthorized(detail: &str) -> Box<Problem> {
+    let hint = "send the header `Authorization: Bearer TOKEN`, or a user's name and password as `curl -u NAME` \
+                does; commands take --token-file FILE or STEADFAST_TOKEN_FILE. Clients that follow a redirect \
+                drop them on the way to another node: curl needs --location-trusted in place of -L";
+    refused(401, "unauthorized", "Not without a login", detail, hint)
+}
+
+/// Says in a 401 that passwords are taken, once there are users: some clients send theirs only then.
+pub(super) fn offer_passwords(node: &Node, response: &mut Response) {
+    if response.status() == StatusCode::UNAUTHORIZED
+        && node.users().is_ok_and(|it| !it.users.is_empty())
+    {
+        let basic = HeaderValue::from_static("Basic realm=\"steadfast\", charset=\"UTF-8\"");
+        response.headers_mut().append(WWW_AUTHENTICATE, basic);
+    }
+}
+
+/// Answers a route that is for administrators, and notes changes in the audit log.
+pub(super) async fn administer(
+    app: &App,
+    asker: &Asker,
+    login: &Login,
+    route: &Route,
+    mut request: Request,
+) -> Handled {
+    let permission = Permission::new(route.name, "admin", Need::Admin);
+    let permit = || match login.node.permit(|rights| rights.check(&permission, [])) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(forbidden(format!("{} {} is for administrators", route.method, route.path))),
+    };
+    permit()?;
+    if !mutates(request.method()) {
+        return route.answer(app, asker, request).await;
+    }
+    if login.actor.user.as_deref() != Some(DEFAULT_USER) {
+        // A client may hold its body back until it is no administrator any more.
+        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+        let sent = std::mem::take(request.body_mut());
+        *request.body_mut() = body::read(sent, limits::VALUE_BYTES_MAX, deadline).await?.into();
+        permit()?;
+    }
+    let target = request.uri().path_and_query().map_or("", |target| target.as_str());
+    let mut change = app.gate.audit.change(&login.actor, format!("{} {target}", route.method));
+    let mut handled = route.answer(app, asker, request).await;
+    change.outcome =
+        outcome(handled.as_ref().map_or_else(|it| it.status, |it| it.status().as_u16()));
+    change.detail = handled
+        .as_mut()
+        .ok()
+        .and_then(|it| it.extensions_mut().remove())
+        .map(|AuditDetail(text)| text);
+    handled
+}
+
+/// Has the audit log say what a change has set.
+pub(super) fn audited(mut response: Response, detail: String) -> Response {
+    response.extensions_mut().insert(AuditDetail(detail));
+    response
+}
+
+/// Refuses a request without TLS where this node wants it: its client can be told, as long as it is listened to.
+pub(super) fn check_plain(tls: Option<&Tls>) -> Result<(), Box<Problem>> {
+    if tls.is_none_or(Tls::takes_plain) {
+        return Ok(());
+    }
+    let detail =
+        "this node speaks HTTPS alone, and this came by HTTP: everybody on the way could read it";
+    let hint = "send it to https://, and have the client believe the CA of the nodes: commands take --ca FILE or \
+                STEADFAST_CA, and curl takes --cacert FILE";
+    Err(refused(400, "tls-required", "Not without TLS", detail, hint))
+}
+
+/// What a browser itself says of where a request comes from; no page can.
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// Refuses a change that a page of another site asks for.
+pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
+    let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
+    // Behind a proxy the page may have come by HTTPS, and the request under another name. Browsers say this
+    // only where the page came by HTTPS or from their own machine.
+    if headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin") {
+        return Ok(());
+    }
+    let own = |host: &[u8]| origin.as_bytes().strip_prefix(b"http://".as_slice()) == Some(host);
+    if headers.get(HOST).is_some_and(|host| own(host.as_bytes())) {
+        return Ok(());
+    }
+    let detail = format!("a page of {origin:?} may change nothing here");
+    let hint = "send it from a program, or from a page of this very address; a proxy in between must \
+                pass the Host header on";
+    Err(refused(403, "foreign-origin", "A page of another site sent this", detail, hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+    use serde_json::Value;
+    use steadfast_raft::node::channels::notifications::NotifyFlags;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::access::edit::{Edit, UserEdit};
+    use crate::access::tests::{CALLERS, allowed, check_table, edit, set_user, with_users};
+    use crate::http::routes::ROUTES;
+    use crate::http::{Capacity, Draining};
+
+    /// One connection, on which each request may be of another user, as behind a proxy.
+    struct Connection {
+        app: App,
+        asker: Asker,
+    }
+
+    fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) {
+        with_users(shards, async |node, gate| {
+            let (capacity, phase) =
+                (Capacity::new(None, crate::memory::Memory::new(None)), watch::Sender::default());
+            let slot = capacity.enter([127, 0, 0, 1].into(), capacity.place().await);
+            let draining = Draining::new(phase.subscribe(), None);
+            let app = App::new(node, gate, None, draining.clone(), capacity);
+            let (client, last_login) = (Arc::clone(&slot), LastLogin::default());
+            test(&Connection {
+                app,
+                asker: Asker { client, draining, is_plain: true, last_login },
+            })
+            .await;
+        });
+    }
+
+    impl Connection {
+        async fn begin(&self, user: Option<&str>, line: &str, body: &str) -> Response {
+            let (method, target) = line.split_once(' ').unwrap();
+            let media =
+                if target == "/v1/import" { "application/x-ndjson" } else { "application/json" };
+            let mut request =
+                Request::builder().method(method).uri(target).header("content-type", media);
+            if let Some(user) = user {
+                request = request.header(AUTHORIZATION, format!("Bearer {user}"));
+            }
+            Box::pin(self.app.answer(request.body(body.to_owned().into()).unwrap(), &self.asker))
+                .await
+        }
+
+        async fn ask(&self, user: &str, line: &str, body: &str) -> String {
+            let response = self.begin(Some(user), line, body).await;
+            String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into())
+                .unwrap()
+        }
+    }
+
+    /// Returns a query and a body by which a route does the most that it can with `app:k`.
+    fn example(route: &Route) -> (&'static str, &'static str) {
+        match route.name {
+            "put64" | "delete64" | "increment64" => ("?key64=YXBwOms", "{}"),
+            "list" | "export" | "watch" => ("?prefix=app:", ""),
+            "publish" | "subscribe" => ("?channel=app:k", ""),
+            "transact" => ("", r#"{"else": [{"delete": {"key": "app:k"}}]}"#),
+            "command" => ("", r#"["DEL", "app:k"]"#),
+            "mget" => ("", r#"{"keys": ["app:k"]}"#),
+            "batch" => ("", r#"{"ops": [{"delete": {"key": "app:k"}}]}"#),
+            "import" => ("", "{\"key\": \"app:k\", \"value\": \"v\"}\n"),
+            _ => ("", "{}"),
+        }
+    }
+
+    #[test]
+    fn every_route_is_allowed_or_refused_as_declared() {
+        with_connection(1, async |connection| {
+            let mut table = Vec::new();
+            for route in ROUTES {
+                let (name, (query, body)) =
+                    (format!("{} {}", route.method, route.path), example(route));
+                let line =
+                    name.replace("{key}", "app:k").replace("{id}", "9").replace(['{', '}'], "")
+                        + query;
+                let mut seen = [false; 5];
+                for (caller, seen) in CALLERS.into_iter().zip(&mut seen) {
+                    let response = connection.begin(caller, &line, body).await;
+                    let failed = response.headers().get(steadfast_cli::api::header::BATCH_FAILED);
+                    let refusal = if caller.is_some() { 403 } else { 401 };
+                    *seen = response.status() != refusal && failed.is_none_or(|count| count == "0");
+                }
+                assert_eq!(seen, allowed(route.need), "{line}");
+                table.push((format!("{:?}", route.need).to_lowercase(), name, seen));
+            }
+            check_table("HTTP routes", table);
+        });
+    }
+
+    #[test]
+    fn lists_exports_and_conditions_show_no_foreign_key() {
+        with_connection(3, async |connection| {
+            for key in ["a-secret", "app:1", "app:2", "b-secret", "other:1", "z-secret"] {
+                connection.ask("admin", &format!("PUT /v1/kv/{key}"), "v").await;
+            }
+            let roles = UserEdit::Roles(["reader", "other"].map(str::to_owned).into());
+            edit(&connection.app.gate, &connection.app.node, &set_user("reader", roles))
+                .await
+                .unwrap();
+            for limit in [1, 2, 1_000] {
+                let (mut keys, mut cursor) = (Vec::new(), Some(String::new()));
+                while let Some(from) = cursor {
+                    let page = connection
+                        .ask("reader", &format!("GET /v1/kv?limit={limit}{from}"), "")
+                        .await;
+                    let page: Value = serde_json::from_str(&page).unwrap();
+                    keys.extend(
+                        page["items"].as_array().unwrap().iter().map(|it| it["key"].clone()),
+                    );
+                    cursor = page["cursor"].as_str().map(|next| format!("&cursor={next}"));
+                }
+                assert_eq!(keys, ["app:1", "app:2", "other:1"]);
+            }
+            let export = connection.ask("reader", "GET /v1/export", "").await;
+            assert!(
+                export.contains("app:2")
+                    && export.contains("other:1")
+                    && !export.contains("secret")
+            );
+            for (line, body) in [
+                ("POST /v1/txn", r#"{"if": [{"key": "a-secret", "exists": true}]}"#),
+                ("GET /v1/kv/a-secret?wait=1s", ""),
+                ("GET /v1/kv/app:1?on_miss=lease", ""),
+            ] {
+                assert_eq!(
+                    connection.begin(Some("reader"), line, body).await.status(),
+                    403,
+                    "{line}"
+                );
+            }
+            let disabled = set_user("reader", UserEdit::Enable(false));
+            edit(&connection.app.gate, &connection.app.node, &disabled).await.unwrap();
+            let refused = connection.begin(Some("reader"), "GET /v1/version", "").await;
+            assert_eq!(refused.status(), 401);
+            assert_eq!(
+                refused.headers().get_all(WWW_AUTHENTICATE).iter().count(),
+                2,
+                "Bearer and Basic"
+            );
+            let mistyped =
+                connection.begin(Some("admin"), "POST /v1/users/raeder", r#"{"enabled": false}"#);
+            assert_eq!(mistyped.await.status(), 404);
+        });
+    }
+
+    #[test]
+    fn an_admin_deleted_before_its_body_comes_changes_nothing() {
+        with_connection(1, async |Connection { app, asker }| {
+            let late = app.clone();
+            let body = axum::body::Body::from_stream(futures_util::stream::once(async move {
+                edit(&late.gate, &late.node, &Edit::DeleteUser("admin")).await.map(|_| "{}")
+            }));
+            let request =
+                Request::post("/v1/placement/pause").header(AUTHORIZATION, "Bearer admin");
+            assert_eq!(
+                Box::pin(app.answer(request.body(body).unwrap(), asker)).await.status(),
+                403
+            );
+        });
+    }
+
+    #[test]
+    fn streams_show_no_foreign_key_and_end_with_the_login() {
+        /// Reads a stream up to a word, or to its end.
+        async fn until(stream: &mut Response, word: &str) -> String {
+            let mut text = String::new();
+            while !text.contains(word)
+                && let Some(frame) = stream.frame().await
+            {
+                text += str::from_utf8(frame.unwrap().data_ref().unwrap()).unwrap();
+            }
+            text
+        }
+        with_connection(1, async |connection| {
+            connection.app.node.set_notify_flags(NotifyFlags::parse(b"KEA").unwrap()).await;
+            let mut watch = connection.begin(Some("writer"), "GET /v1/watch", "").await;
+            let mut messages =
+                connection.begin(Some("writer"), "GET /v1/subscribe?pattern=__key*", "").await;
+            for key in ["secret", "app:first"] {
+                connection.ask("admin", &format!("PUT /v1/kv/{key}"), "v").await;
+            }
+            for stream in [&mut watch, &mut messages] {
+                let seen = until(stream, "app:first").await;
+                assert!(seen.contains("app:first") && !seen.contains("secret"), "{seen}");
+            }
+            connection.ask("admin", "DELETE /v1/users/writer", "").await;
+            connection.ask("admin", "PUT /v1/kv/app:later", "v").await;
+            for stream in [&mut watch, &mut messages] {
+                let rest = until(stream, "app:later").await;
+                assert!(rest.contains("revoked") && !rest.contains("app:later"), "{rest}");
+            }
+        });
+    }
+
+    #[test]
+    fn credentials_are_a_bearer_token_or_a_basic_pair() {
+        for header in ["Bearer abc", "bearer  abc "] {
+            assert_eq!(credentials(header.as_bytes()), Some((None, b"abc".to_vec())));
+        }
+        let header = format!("basic {}", STANDARD.encode("ada:a:b"));
+        assert_eq!(credentials(header.as_bytes()), Some((Some(b"ada".to_vec()), b"a:b".to_vec())));
+        assert_eq!(credentials(b"Basic YTrk"), Some((Some(b"a".to_vec()), "\u{e4}".into())));
+        for header in ["Digest YTpi", "Basic YWI=", "Basic !", "abc", "Bearer", " ", ""] {
+            assert_eq!(credentials(header.as_bytes()), None, "{header}");
+        }
+    }
+
+    #[test]
+    fn only_pages_of_this_address_may_change_something() {
+        let check = |origin: Option<&'static str>, site: Option<&'static str>| {
+            let mut headers = HeaderMap::new();
+            headers.insert(HOST, HeaderValue::from_static("db:7301"));
+            headers.extend(origin.map(|it| (ORIGIN, HeaderValue::from_static(it))));
+            headers.extend(site.map(|it| (FETCH_SITE, HeaderValue::from_static(it))));
+            check_origin(&headers).map_err(|problem| problem.status)
+        };
+        assert_eq!(check(None, None), Ok(()));
+        assert_eq!(check(Some("http://db:7301"), None), Ok(()));
+        assert_eq!(check(Some("https://cache.example"), Some("same-origin")), Ok(()));
+        for foreign in
+            ["http://evil.example", "null", "https://db:7301", "http://db", "http://db:73011"]
+        {
+            for site in [None, Some("cross-site"), Some("same-site"), Some("none")] {
+                assert_eq!(check(Some(foreign), site), Err(403), "{foreign} {site:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,684 @@
+//! The interface as an OpenAPI 3.1 document, at `/openapi.json` and in `docs/`.
+//!
+//! Bodies come from the wire types, so they cannot lie. What each route takes and answers stands in the
+//! table of [`routes`](super::routes); tests hold it to the document in `docs/`, to `docs/http.md` and to
+//! a real node.
+//!
+//! The headers of answers: which there are, and which an answer may have.
+//!
+//! The parameters that routes take, by name.
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
+use schemars::{Schema, SchemaGenerator};
+use serde_json::{Map, Value, json};
+use steadfast_cli::api::bulk::NDJSON;
+use steadfast_cli::api::header;
+use steadfast_cli::api::list::PAGE_MAX;
+use steadfast_cli::api::membership::REASON_BYTES_MAX;
+use steadfast_cli::api::problem::{CONTENT_TYPE, Problem};
+use steadfast_cli::api::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION};
+use steadfast_raft::limits;
+
+use super::events::EVENT_STREAM;
+use super::metrics::Format;
+use super::problem::codes::CODES;
+use super::routes::{Answer, Body, ROUTES, Route};
+
+/// The document, rendered once.
+static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(render()));
+
+/// Returns the document.
+pub(super) fn document() -> Bytes {
+    DOCUMENT.clone()
+}
+
+/// Makes the schemas of wire types. What servers read may have more forms than what they write.
+struct Schemas {
+    requests: SchemaGenerator,
+    answers: SchemaGenerator,
+}
+
+impl Schemas {
+    fn new() -> Self {
+        let settings = SchemaSettings::draft2020_12().with(|settings| {
+            settings.definitions_path = "/components/schemas".into();
+            settings.meta_schema = None;
+            settings.transforms.push(Box::new(RecursiveTransform(list_words)));
+        });
+        let requests = settings.clone().for_deserialize().into_generator();
+        Self { requests, answers: settings.for_serialize().into_generator() }
+    }
+
+    /// Returns the schemas of all types that were met.
+    fn definitions(mut self) -> Map<String, Value> {
+        let mut all = self.requests.take_definitions(true);
+        for (name, schema) in self.answers.take_definitions(true) {
+            let other = all.insert(name.clone(), schema.clone());
+            assert!(other.is_none_or(|it| it == schema), "{name} is read and written differently");
+        }
+        all
+    }
+}
+
+/// Turns alternatives of one word each into a list of words, which is one type in a client.
+fn list_words(schema: &mut Schema) {
+    let alternatives = schema.get("oneOf").and_then(Value::as_array).cloned().unwrap_or_default();
+    let words: Vec<_> = alternatives.iter().filter_map(|it| it.get("const")).collect();
+    if words.is_empty() || words.len() < alternatives.len() {
+        return;
+    }
+    let mut description =
+        schema.get("description").and_then(Value::as_str).unwrap_or("").to_owned();
+    for one in &alternatives {
+        let text = |name| one.get(name).and_then(Value::as_str).unwrap_or_default();
+        description.push_str(&format!("\n- `{}`: {}", text("const"), text("description")));
+    }
+    let listed = json!({ "type": "string", "enum": words, "description": description });
+    schema.remove("oneOf");
+    schema.ensure_object().extend(listed.as_object().cloned().unwrap_or_default());
+}
+
+fn render() -> String {
+    let mut schemas = Schemas::new();
+    let problem = schemas.answers.subschema_for::<Problem>().to_value();
+    let (mut paths, mut responses) = (Map::new(), Map::new());
+    for route in ROUTES {
+        let path = paths.entry(route.path).or_insert_with(|| json!({}));
+        path[route.method.to_lowercase()] = operation(route, &mut schemas);
+        for status in statuses(route) {
+            let name = format!("Problem{status}");
+            responses.entry(name).or_insert_with(|| refusal(status, &problem));
+        }
+    }
+    responses.insert(
+        "Problem".to_owned(),
+        json!({
+            "description": "Why not, what became of the request, and what to do next.",
+            "content": { CONTENT_TYPE: { "schema": problem } },
+        }),
+    );
+    let document = json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "steadfast",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": "A strongly consistent cache. Bodies of keys are raw bytes; everything \
+                            else is JSON, and every error a problem (RFC 9457).",
+            "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
+        },
+        "servers": [{ "url": "http://127.0.0.1:7301", "description": "A node; any takes any request." }],
+        // Without a token at the nodes none is needed.
+        "security": [{}, { "token": [] }, { "password": [] }],
+        "tags": [
+            { "name": "keys", "description": "Keys and their values." },
+            { "name": "channels", "description": "Publish and subscribe." },
+            { "name": "cluster", "description": "Nodes and shards, and changes of them." },
+            { "name": "node", "description": "The node that is asked." },
+        ],
+        "paths": paths,
+        "components": {
+            "parameters": all_parameters(),
+            "headers": all_headers(),
+            "responses": responses,
+            "securitySchemes": {
+                "token": { "type": "http", "scheme": "bearer" },
+                "password": { "type": "http", "scheme": "basic" },
+            },
+            "schemas": schemas.definitions(),
+        },
+    });
+    let mut text = serde_json::to_string_pretty(&document).expect("JSON becomes text");
+    text.push('\n');
+    text
+}
+
+/// Returns the statuses of a route's problems: its own, and those that any request can meet.
+fn statuses(route: &Route) -> BTreeSet<u16> {
+    route.problems.iter().copied().chain([401, 403, 414, 429, 431, 500]).collect()
+}
+
+/// Describes the problems of a status, with their codes.
+fn refusal(status: u16, problem: &Value) -> Value {
+    let codes = CODES.iter().filter(|code| code.statuses.contains(&status));
+    let codes = codes.map(|code| format!("- `{}`: {}", code.name, code.means)).collect::<Vec<_>>();
+    json!({
+        "description": format!("`code` says why:\n\n{}", codes.join("\n")),
+        "headers": problem_headers(status),
+        "content": { CONTENT_TYPE: { "schema": problem } },
+    })
+}
+
+/// Returns what a route is about.
+fn tag(route: &Route) -> &'static str {
+    const KEYS: [&str; 9] = [
+        "/v1/kv",
+        "/v1/incr",
+        "/v1/txn",
+        "/v1/command",
+        "/v1/mget",
+        "/v1/batch",
+        "/v1/export",
+        "/v1/import",
+        "/v1/watch",
+    ];
+    const CLUSTER: [&str; 9] = [
+        "/v1/users",
+        "/v1/roles",
+        "/v1/cluster",
+        "/v1/cache",
+        "/v1/eviction",
+        "/v1/namespaces",
+        "/v1/shards",
+        "/v1/placement",
+        "/v1/operations",
+    ];
+    let is_in = |paths: &[&str]| paths.iter().any(|path| route.path.starts_with(path));
+    match () {
+        () if is_in(&KEYS) => "keys",
+        () if is_in(&CLUSTER) => "cluster",
+        () if is_in(&["/v1/publish", "/v1/subscribe"]) => "channels",
+        () => "node",
+    }
+}
+
+fn operation(route: &Route, schemas: &mut Schemas) -> Value {
+    // What is no JSON is told to be bytes or text: without a schema, clients are made without it.
+    let (bytes, text) = (
+        json!({ "schema": { "type": "string", "format": "binary" } }),
+        json!({ "schema": { "type": "string" } }),
+    );
+    let mut operation =
+        json!({ "operationId": route.name, "tags": [tag(route)], "summary": route.summary });
+    if !route.parameters.is_empty() {
+        let each = route.parameters.iter();
+        operation["parameters"] =
+            each.map(|name| json!({ "$ref": format!("#/components/parameters/{name}") })).collect();
+    }
+    let body = match route.body {
+        Body::None => None,
+        Body::Bytes => Some(json!({ "application/octet-stream": bytes })),
+        Body::Lines => Some(json!({ NDJSON: bytes })),
+        Body::Json(schema) => {
+            let schema = schema(&mut schemas.requests).to_value();
+            Some(json!({ "application/json": { "schema": schema } }))
+        }
+    };
+    if let Some(content) = body {
+        // An empty message is one, too.
+        let required = route.name != "publish";
+        operation["requestBody"] = json!({ "required": required, "content": content });
+    }
+    let mut responses = Map::new();
+    for (status, what, answer) in route.answers {
+        let mut response =
+            json!({ "description": what, "headers": success_headers(route, *status) });
+        let content = match answer {
+            Answer::Empty => None,
+            Answer::Bytes => Some(json!({ "application/octet-stream": bytes })),
+            Answer::Text => Some(json!({ "text/plain": text })),
+            Answer::Lines => Some(json!({ NDJSON: bytes })),
+            Answer::Events(schema) => {
+                // OpenAPI 3.1 has no keyword for the items of a stream.
+                let mut stream = text.clone();
+                stream["x-itemSchema"] = schema(&mut schemas.answers).to_value();
+                Some(json!({ NDJSON: stream, EVENT_STREAM: stream }))
+            }
+            Answer::Metrics => Some(json!({
+                Format::Prometheus.content_type(): text,
+                Format::OpenMetrics.content_type(): text,
+            })),
+            Answer::Json(schema) => {
+                let schema = schema(&mut schemas.answers).to_value();
+                Some(json!({ "application/json": { "schema": schema } }))
+            }
+        };
+        if let Some(content) = content {
+            response["content"] = content;
+        }
+        responses.insert(status.to_string(), response);
+    }
+    for status in statuses(route) {
+        let problem = format!("#/components/responses/Problem{status}");
+        responses.insert(status.to_string(), json!({ "$ref": problem }));
+    }
+    responses.insert("default".to_owned(), json!({ "$ref": "#/components/responses/Problem" }));
+    operation["responses"] = responses.into();
+    operation
+}
+
+/// What a header holds.
+#[derive(Clone, Copy, Debug)]
+enum HeaderKind {
+    Text,
+    Number,
+    Flag,
+}
+
+/// Every header but those that each HTTP answer has: name, what it holds, what it says.
+const HEADERS: &[(&str, HeaderKind, &str)] = &[
+    ("accept-encoding", HeaderKind::Text, "How a body may be encoded: not at all."),
+    ("allow", HeaderKind::Text, "The methods that the path knows."),
+    (
+        "cache-control",
+        HeaderKind::Text,
+        "Whether a cache may keep the answer; it must always ask again.",
+    ),
+    (
+        "content-security-policy",
+        HeaderKind::Text,
+        "No browser may take a value for a page of this site.",
+    ),
+    ("etag", HeaderKind::Text, "The key's version, for conditions, with its quotes."),
+    ("location", HeaderKind::Text, "Where to ask."),
+    ("retry-after", HeaderKind::Number, "Seconds after which the same request may succeed."),
+    (
+        header::SERVER_TIMING,
+        HeaderKind::Text,
+        "How long the answer took at the node, in milliseconds.",
+    ),
+    (header::APPLIED, HeaderKind::Number, "The shard's count of mutations as of the answer."),
+    (header::BATCH_FAILED, HeaderKind::Number, "How many items were not carried out."),
+    (header::CONSISTENCY, HeaderKind::Text, "What the answer promises."),
+    (header::EXISTED, HeaderKind::Flag, "Whether the key was there."),
+    (
+        header::EXPIRES_IN,
+        HeaderKind::Number,
+        "What is left of the key's time to live, in milliseconds.",
+    ),
+    (header::IMPORT_LINES, HeaderKind::Number, "How many lines are certainly imported."),
+    (header::LEADER, HeaderKind::Number, "The shard's leader."),
+    (
+        header::LEASE,
+        HeaderKind::Text,
+        "The value is to be fetched, and stored with this as `If-Match`.",
+    ),
+    (
+        header::LOG_TIME,
+        HeaderKind::Number,
+        "The shard's clock as of the answer, in Unix milliseconds.",
+    ),
+    (header::MAP_EPOCH, HeaderKind::Number, "The version of the slot map."),
+    (header::NODE, HeaderKind::Number, "The node whose state answered."),
+    (header::REVISION, HeaderKind::Number, "The key's version, as a number that only grows."),
+    (header::SHARD, HeaderKind::Number, "The shard of the key."),
+    (
+        header::STALE_MS,
+        HeaderKind::Number,
+        "For how long the value has been stale, in milliseconds.",
+    ),
+    (header::STALENESS_MS, HeaderKind::Number, "How old a stale answer is at most."),
+    (header::TERM, HeaderKind::Text, "The leader's term: `5.2` is term 5, led by node 2."),
+    ("www-authenticate", HeaderKind::Text, "How to show the token."),
+    ("x-content-type-options", HeaderKind::Text, "No browser may guess what a value is."),
+];
+
+/// Those of each answer about a key.
+const FACTS: &[&str] = &[
+    "cache-control",
+    header::SERVER_TIMING,
+    header::APPLIED,
+    header::CONSISTENCY,
+    header::LEADER,
+    header::LOG_TIME,
+    header::MAP_EPOCH,
+    header::NODE,
+    header::SHARD,
+    header::TERM,
+];
+/// Those of a version.
+const VERSION: &[&str] = &["etag", header::REVISION, header::EXPIRES_IN];
+/// Those of a value.
+const VALUE: &[&str] = &[
+    "content-security-policy",
+    "x-content-type-options",
+    header::LEASE,
+    header::STALE_MS,
+    header::STALENESS_MS,
+];
+
+/// Returns all of them, by name.
+fn all_headers() -> Value {
+    let described = HEADERS.iter().map(|(name, kind, what)| {
+        let kind = match kind {
+            HeaderKind::Text => "string",
+            HeaderKind::Number => "integer",
+            HeaderKind::Flag => "boolean",
+        };
+        let header = json!({ "description": what, "schema": { "type": kind } });
+        ((*name).to_owned(), header)
+    });
+    described.collect::<Map<_, _>>().into()
+}
+
+/// Returns those that a success may have.
+fn success_headers(route: &Route, status: u16) -> Value {
+    let is_list = route.name == "list";
+    let groups: &[&[&str]] = match (route.path, status) {
+        (_, 307) => {
+            &[&["cache-control", "location", header::SERVER_TIMING, header::LEADER, header::SHARD]]
+        }
+        (_, 202) => &[&["cache-control", "location"]],
+        ("/v1/kv", _) if is_list => {
+            &[&["cache-control", header::SERVER_TIMING, header::CONSISTENCY]]
+        }
+        ("/v1/kv" | "/v1/kv/{key}", 204) => &[FACTS, &[header::EXISTED, header::REVISION]],
+        ("/v1/kv/{key}", 200 | 304) if route.method != "PUT" => &[FACTS, VERSION, VALUE],
+        ("/v1/kv" | "/v1/kv/{key}" | "/v1/incr" | "/v1/incr/{key}" | "/v1/txn", _) => {
+            &[FACTS, VERSION]
+        }
+        ("/v1/command", _) => &[FACTS, &[header::STALENESS_MS]],
+        ("/v1/mget" | "/v1/batch", _) => {
+            &[&["cache-control", header::SERVER_TIMING, header::BATCH_FAILED]]
+        }
+        _ => &[&["cache-control"]],
+    };
+    references(&groups.concat())
+}
+
+/// Returns those that a problem of this status may have.
+fn problem_headers(status: u16) -> Value {
+    let more: &[&[&str]] = match status {
+        401 => &[&["www-authenticate"]],
+        404 => &[FACTS, &[header::LEASE, header::STALENESS_MS]],
+        405 => &[&["allow"]],
+        409 => &[FACTS, &["retry-after", header::IMPORT_LINES]],
+        412 => &[FACTS, VERSION, &[header::STALENESS_MS]],
+        415 => &[&["accept-encoding", header::IMPORT_LINES]],
+        421 => &[&[header::LEADER, header::SHARD]],
+        422 => &[FACTS],
+        429 | 503 => &[&["retry-after", header::IMPORT_LINES]],
+        _ => &[&[header::IMPORT_LINES]],
+    };
+    references(&[&["cache-control", header::SERVER_TIMING][..], &more.concat()].concat())
+}
+
+fn references(names: &[&str]) -> Value {
+    let reference = |name: &&str| {
+        debug_assert!(HEADERS.iter().any(|(known, ..)| known == name), "{name} is not described");
+        ((*name).to_owned(), json!({ "$ref": format!("#/components/headers/{name}") }))
+    };
+    names.iter().map(reference).collect::<Map<_, _>>().into()
+}
+
+/// A key that a path can carry: no segment of it is empty, `.` or `..`.
+const PATH_KEY: &str = r"^(?!(.*/)?\.{0,2}(/|$))[\s\S]+$";
+/// Durations of up to 30 seconds.
+const TIMEOUT: &str = "^([1-9][0-9]{0,3}ms|[12][0-9]{4}ms|30000ms|([1-9]|[12][0-9]|30)s)$";
+/// The position of a watch.
+const POSITION: &str = "^[0-9a-f.-]+$";
+/// An ETag, or any.
+const ETAG: &str = r#"^(\*|"[0-9]{1,19}")$"#;
+/// Any ETags, as caches send them.
+const ETAGS: &str = r#"^(\*|((W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)?)$"#;
+
+/// Returns all of them.
+fn all_parameters() -> Value {
+    let mut all = Map::new();
+    for some in [
+        key_parameters(),
+        lease_parameters(),
+        range_parameters(),
+        event_parameters(),
+        membership_parameters(),
+    ] {
+        let Value::Object(some) = some else { unreachable!("all are written as objects") };
+        all.extend(some);
+    }
+    all.into()
+}
+
+/// Those that concern the keys of lists, exports and imports.
+fn range_parameters() -> Value {
+    json!({
+        "prefix": text("prefix", "What the keys begin with. Not with `prefix64`."),
+        "prefix64": query("prefix64", BASE64URL_OR_NONE, "The base64url of what the keys begin with."),
+        "start": text("start", "The first key to list. Not with `start64` or `cursor`."),
+        "start64": query("start64", BASE64URL_OR_NONE, "The base64url of the first key to list."),
+        "cursor": query("cursor", BASE64URL, "What the page before gave to go on with."),
+        "export_cursor": text("cursor", "The last cursor of an export that was cut."),
+        "first_line": {
+            "name": "first_line", "in": "query",
+            "description": "The number of the body's first line, to go on in a file.",
+            "schema": { "type": "integer", "minimum": 1, "maximum": 1_u64 << 47, "default": 1 },
+        },
+        "only_absent": {
+            "name": "if_absent", "in": "query",
+            "description": "Whether keys that are there stay as they are.",
+            "schema": { "type": "boolean" },
+        },
+        "limit": {
+            "name": "limit", "in": "query", "description": "Most keys of the page.",
+            "schema": { "type": "integer", "minimum": 1, "maximum": PAGE_MAX, "default": PAGE_MAX },
+        },
+        "by": {
+            "name": "by", "in": "query", "description": "What the keys are ranked by.",
+            "schema": { "type": "string", "enum": ["bytes", "uses"], "default": "bytes" },
+        },
+        "values": {
+            "name": "values", "in": "query", "description": "Whether values are wanted, too.",
+            "schema": { "type": "boolean" },
+        },
+    })
+}
+
+/// Those that concern event streams.
+fn event_parameters() -> Value {
+    let channel = json!({ "type": "string", "maxLength": limits::CHANNEL_BYTES_MAX });
+    json!({
+        "channel": {
+            "name": "channel", "in": "query", "required": true, "description": "The channel's name.",
+            "schema": channel,
+        },
+        "channels": {
+            "name": "channel", "in": "query", "description": "Names of channels.",
+            "schema": { "type": "array", "items": channel },
+        },
+        "patterns": {
+            "name": "pattern", "in": "query", "description": "Patterns of names, as in `PSUBSCRIBE`.",
+            "schema": { "type": "array", "items": channel },
+        },
+        "after": query("after", POSITION, "The position of the last event that the client has."),
+        "last_event_id": condition("last-event-id", POSITION, "The same as `after`, which it overrides."),
+    })
+}
+
+/// Those that concern who belongs to the cluster.
+fn membership_parameters() -> Value {
+    json!({
+        "node": {
+            "name": "id", "in": "path", "required": true, "description": "A node's number.",
+            "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
+        },
+        "name": name("name", "The name of a user, role or namespace."),
+        "token_name": name("token", "The name of a token."),
+        "operation": {
+            "name": "id", "in": "path", "required": true, "description": "An operation's number.",
+            "schema": { "type": "integer", "minimum": 0 },
+        },
+        "dry_run": {
+            "name": "dry_run", "in": "query",
+            "description": "Whether only the plan is wanted: nothing begins.",
+            "schema": { "type": "boolean" },
+        },
+        "plan": {
+            "name": "plan", "in": "query",
+            "description": "The version of a plan. If the cluster has changed since, nothing begins.",
+            "schema": { "type": "integer", "minimum": 0 },
+        },
+        "reason": {
+            "name": "reason", "in": "query", "description": "Why, for the cluster's history.",
+            "schema": {
+                "type": "string",
+                "maxLength": REASON_BYTES_MAX,
+                "pattern": "^[^\\u0000-\\u001f\\u007f-\\u009f]*$",
+            },
+        },
+    })
+}
+
+/// Those that concern who fetches a value that many miss.
+fn lease_parameters() -> Value {
+    json!({
+        "on_miss": {
+            "name": "on_miss", "in": "query",
+            "description": "Whether the client can fetch the value if there is none: one is asked to, by \
+                            `Steadfast-Lease`, and others wait for it.",
+            "schema": { "type": "string", "enum": ["lease"] },
+        },
+        "lease": query("lease", DURATION, "How long that may take, with `on_miss` alone; an hour at most."),
+        "stale_while_revalidate": query(
+            "stale_while_revalidate",
+            DURATION,
+            "The last part of the key's life, in which its value will do while one client renews it, with \
+             `on_miss` alone.",
+        ),
+        "stale_if_error": query(
+            "stale_if_error",
+            DURATION,
+            "The last part of the key's life, in which its value will do if nobody renews it, with `on_miss` \
+             alone.",
+        ),
+    })
+}
+
+fn key_parameters() -> Value {
+    json!({
+        "key": {
+            "name": "key", "in": "path", "required": true,
+            "description": "The key, percent-encoded; it may hold slashes and any bytes. One with an \
+                            empty, `.` or `..` segment goes to `/v1/kv?key64=` and its base64url.",
+            "schema": {
+                "type": "string",
+                "minLength": 1,
+                "maxLength": limits::KEY_BYTES_MAX,
+                "pattern": PATH_KEY,
+            },
+        },
+        "key64": {
+            "name": "key64", "in": "query", "required": true,
+            "description": "The base64url of the key, which may be any.",
+            "schema": { "type": "string", "pattern": BASE64URL },
+        },
+        "shard": {
+            "name": "id", "in": "path", "required": true, "description": "A shard's number.",
+            "schema": { "type": "integer", "minimum": 0, "maximum": limits::SHARDS_MAX },
+        },
+        "ttl": query("ttl", DURATION, "How long the key lives, such as `60s`; a hundred years at most."),
+        "timeout": query("timeout", TIMEOUT, "How long the request may take, up to `30s`."),
+        "max_staleness": query(
+            "max_staleness",
+            DURATION,
+            "How old an answer may be, with `consistency=stale` alone.",
+        ),
+        "min_revision": {
+            "name": "min_revision", "in": "query",
+            "description": "How many mutations of the shard an answer must reflect, with \
+                            `consistency=stale` alone.",
+            "schema": { "type": "integer", "minimum": 0 },
+        },
+        "wait": query(
+            "wait",
+            TIMEOUT,
+            "How long to wait until the key is there, or has another version than those in `If-None-Match` \
+             (`\"\"` for none), up to `30s`.",
+        ),
+        "consistency": {
+            "name": "consistency", "in": "query", "description": "What the answer promises.",
+            "schema": {
+                "type": "string",
+                "enum": ["linearizable", "lease", "stale"],
+                "default": "linearizable",
+            },
+        },
+        "route": {
+            "name": header::ROUTE, "in": "header",
+            "description": "What the node does if another leads.",
+            "schema": { "type": "string", "enum": ["proxy", "redirect", "local"], "default": "proxy" },
+        },
+        "route_many": {
+            "name": header::ROUTE, "in": "header",
+            "description": "What the node does with keys that others lead.",
+            "schema": { "type": "string", "enum": ["proxy", "local"], "default": "proxy" },
+        },
+        "if_match": condition("if-match", ETAG, "The key has this ETag, or with `*` is there."),
+        "if_absent": condition("if-none-match", "^[*]$", "The key is not there. Not with `If-Match`."),
+        "if_match_any": condition("if-match", ETAGS, "The versions that the client can use."),
+        "if_none_match": condition("if-none-match", ETAGS, "The versions that the client has."),
+    })
+}
+
+fn text(name: &str, what: &str) -> Value {
+    let schema = json!({ "type": "string", "maxLength": limits::KEY_BYTES_MAX });
+    json!({ "name": name, "in": "query", "description": what, "schema": schema })
+}
+
+fn query(name: &str, pattern: &str, what: &str) -> Value {
+    let schema = json!({ "type": "string", "pattern": pattern });
+    json!({ "name": name, "in": "query", "description": what, "schema": schema })
+}
+
+fn condition(name: &str, pattern: &str, what: &str) -> Value {
+    let schema = json!({ "type": "string", "pattern": pattern });
+    json!({ "name": name, "in": "header", "description": what, "schema": schema })
+}
+
+fn name(name: &str, what: &str) -> Value {
+    let schema = json!({ "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$" });
+    json!({ "name": name, "in": "path", "required": true, "description": what, "schema": schema })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.json");
+
+    #[test]
+    fn the_document_in_docs_is_this_one() {
+        let now = render();
+        if std::env::var_os("STEADFAST_TEST_WRITE").is_some() {
+            std::fs::write(COMMITTED, &now).expect("the repository can be written");
+        }
+        let committed = std::fs::read_to_string(COMMITTED).unwrap_or_default();
+        let hint = "STEADFAST_TEST_WRITE=1 cargo test the_document_in_docs_is_this_one";
+        assert!(committed == now, "docs/openapi.json is old: {hint}");
+    }
+
+    #[test]
+    fn every_reference_leads_somewhere() {
+        let document: Value = serde_json::from_str(&render()).expect("JSON");
+        let text = document.to_string();
+        for rest in text.split("\"$ref\":\"#").skip(1) {
+            let pointer = rest.split('"').next().unwrap_or_default();
+            assert!(document.pointer(pointer).is_some(), "{pointer} leads nowhere");
+        }
+    }
+
+    /// The tables of `docs/http.md` name each route as `` `METHOD /path` ``.
+    #[test]
+    fn each_route_of_the_text_is_here_and_each_here_in_the_text() {
+        let text = include_str!("../../docs/http.md");
+        let named = |method: &str, path: &str| {
+            ROUTES.iter().any(|route| route.path == path && route.method == method)
+        };
+        for row in text.lines().filter_map(|line| line.strip_prefix("| `")) {
+            let Some((method, path)) = row.split('`').next().and_then(|name| name.split_once(' '))
+            else {
+                continue;
+            };
+            if path.starts_with('/') {
+                assert!(named(method, path), "{method} {path} is not in ROUTES");
+            }
+        }
+        for route in ROUTES {
+            let name = format!("{} {}", route.method, route.path);
+            let head = route.method == "HEAD";
+            assert!(head || text.contains(&name), "docs/http.md lacks {name}");
+        }
+    }
+}
