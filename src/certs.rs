@@ -1,14 +1,14 @@
-//! Certificates from one command: a CA, and what it signs for nodes and clients.
+//! `steadfast certs`: creates a CA and signs node and client certificates.
 //!
 //! ```text
-//!   ca.pem           whom to believe              all nodes and clients
+//!   ca.pem           the trust anchor             all nodes and clients
 //!   ca.key           signs more                   nobody else
 //!   db1.example.pem  a certificate and its key    that node
 //!   client-app.pem   the same, for clients alone  that client
 //! ```
 //!
-//! A file is replaced as a whole, so that a node that reads it meanwhile finds the one or the other. The CA's name
-//! follows from its key, so nothing but the key is needed to sign again.
+//! Files are replaced atomically, so a running node never reads half of one. The CA's name is
+//! derived from its key, so the key alone is enough to sign again.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -25,7 +25,7 @@ use rcgen::{
 use steadfast_raft::clock::{Clock, SystemClock};
 use time::{Duration, OffsetDateTime};
 
-/// What `--help` says first.
+/// The long help text.
 pub(crate) const HELP: &str = "\
 Makes certificates for TLS: a CA, and what it signs for nodes and clients.
 
@@ -40,11 +40,11 @@ Each file is for one host: nodes take theirs as --tls-cert, clients as --cert, a
 
 The same command again renews them. Nodes read new files within seconds, and need no restart.";
 
-/// Days that a CA is believed.
+/// Validity of a CA, in days.
 const CA_DAYS: u32 = 3650;
-/// So long ago what is new has begun: other clocks may be behind.
+/// How far certificates are backdated, to allow for clock skew.
 const BEGUN: Duration = Duration::hours(1);
-/// Whom everybody may read, and whom only its owner.
+/// File modes: world-readable, and owner only.
 const PUBLIC: u32 = 0o644;
 const SECRET: u32 = 0o600;
 
@@ -79,15 +79,15 @@ pub(crate) struct LocalCertificates {
     pub(crate) node: PathBuf,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Holder<'a> {
-    /// A node that these names reach.
+    /// A node with these host names.
     Node(&'a [&'a str]),
     Client(&'a str),
 }
 
-/// Makes what was asked for, and says what it is.
+/// Creates the requested certificates and prints their files.
 pub(crate) fn run(flags: &Flags) -> anyhow::Result<()> {
     let made = make(flags)?;
     let Flags { dir, days, .. } = flags;
@@ -102,7 +102,7 @@ pub(crate) fn run(flags: &Flags) -> anyhow::Result<()> {
 }
 
 impl LocalCertificates {
-    /// Makes them in this directory.
+    /// Creates the certificates in this directory.
     pub(crate) fn make(dir: &Path) -> anyhow::Result<Self> {
         let nodes = vec!["localhost".to_owned()];
         let (dir, clients) = (dir.to_owned(), Vec::new());
@@ -111,7 +111,7 @@ impl LocalCertificates {
     }
 }
 
-/// Returns the names of the new files, each with what takes it.
+/// Returns the names of the new files, each with the setting that uses it.
 fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
     let nodes: Vec<Vec<&str>> = flags.nodes.iter().map(|node| node.split(',').collect()).collect();
     let holders = nodes.iter().map(|names| Holder::Node(names));
@@ -135,7 +135,7 @@ fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
     Ok(made)
 }
 
-/// Refuses names that cannot be in a certificate, or would take each other's file.
+/// Rejects names that are invalid in a certificate or would share a file.
 fn check(holders: &[Holder<'_>]) -> anyhow::Result<()> {
     if holders.is_empty() {
         bail!("for whom? Name the hosts of the nodes: steadfast certs db1.example db2.example");
@@ -191,7 +191,7 @@ fn ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static, KeyPair>> {
     Ok(Issuer::new(params, key))
 }
 
-/// Draws a P-256 key. With P-384, which rcgen takes by default, each handshake costs milliseconds.
+/// Generates a P-256 key. With rcgen's default, P-384, each handshake costs milliseconds.
 fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
@@ -211,7 +211,7 @@ fn params(holder: Holder<'_>, days: u32) -> anyhow::Result<CertificateParams> {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     let (name, reached_by, purposes) = match holder {
         Holder::Node(names) => {
-            // Whoever works on its machine reaches it so.
+            // For clients on the node's own machine.
             let all = names.iter().chain(&["localhost", "127.0.0.1", "::1"]);
             let all: BTreeSet<_> = all.map(|&name| name.to_owned()).collect();
             (names[0], all.into_iter().collect(), vec![ServerAuth, ClientAuth])
@@ -236,11 +236,11 @@ fn valid_for(days: u32, reached_by: Vec<String>) -> anyhow::Result<CertificatePa
     Ok(params)
 }
 
-/// Replaces a file as a whole.
+/// Replaces a file atomically.
 fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let new = path.with_extension("new");
     let written = || {
-        // One that was left behind may be open to others.
+        // A leftover file may have wider permissions.
         drop(fs::remove_file(&new));
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes())?;
@@ -250,7 +250,7 @@ fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     written().with_context(|| format!("{} cannot be written", path.display()))
 }
 
-/// Does what these words ask for in this directory.
+/// Runs the command with these arguments in this directory.
 #[cfg(test)]
 pub(crate) fn for_test(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
     use clap::{Args, FromArgMatches};

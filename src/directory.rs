@@ -1,5 +1,5 @@
-//! The data directory as the system sees it: made where it is missing, and closed to others, for it holds
-//! the data and what proves who this node is.
+//! Creates the data directory and restricts it to its owner, because it holds the data and the
+//! node's credentials.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io;
@@ -14,13 +14,13 @@ use rustix::process::{geteuid, umask};
 const KEPT: [&str; 7] = ["lock", "reserve", "identity", "memory", "holdings", "log", "snapshots"];
 /// What a new file system has at its top.
 const LOST_AND_FOUND: &str = "lost+found";
-/// The rights of all but the owner.
+/// Permission bits of group and others.
 const OTHERS: u32 = 0o077;
 
-/// Makes the data directory, but not the one above it: that one is missing when a disk is not
-/// mounted, and a node must not start empty beside its data.
+/// Creates the data directory but not its parent: a missing parent suggests an unmounted disk, and
+/// the node must not start empty.
 pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
-    // From here on, whatever this process makes is for its user alone.
+    // From here on, new files are private to this user.
     umask(Mode::from_raw_mode(OTHERS));
     match fs::create_dir(data) {
         Ok(()) => tracing::info!(data = %data.display(), "made the data directory"),
@@ -49,10 +49,10 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes the rights of others away, as far as this user may: older releases and operators gave them some.
+/// Removes group and other permissions where possible: older releases and operators granted some.
 fn close(data: &Path) -> io::Result<()> {
     let metadata = fs::metadata(data)?;
-    // A directory of somebody else's is open on purpose, as where a group shares a volume.
+    // A directory owned by another user is open on purpose, as with a shared volume.
     if is_open(&metadata) && metadata.uid() == geteuid().as_raw() {
         if !is_for_a_node(data)? {
             return Err(io::Error::other(
@@ -64,10 +64,10 @@ fn close(data: &Path) -> io::Result<()> {
     KEPT.iter().try_for_each(|name| close_all(&data.join(name)))
 }
 
-/// Whether nobody but a node has used the directory: it may be `/tmp`, or somebody's home.
+/// Whether the directory holds only a node's files: it might be `/tmp` or a home directory.
 fn is_for_a_node(data: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(data)? {
-        // One that is being written has an ending.
+        // A file that is being written has a suffix.
         let path = entry?.path().with_extension("");
         let name = path.file_name().unwrap_or_default();
         if name != LOST_AND_FOUND && !KEPT.iter().any(|kept| name == *kept) {
@@ -77,7 +77,7 @@ fn is_for_a_node(data: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Closes a file, or a directory with all in it. Where a link leads is not looked at.
+/// Restricts a file or a directory tree to its owner, without following links.
 fn close_all(path: &Path) -> io::Result<()> {
     let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

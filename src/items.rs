@@ -1,4 +1,4 @@
-//! Collections in lines of JSON, as exports write them and imports read them.
+//! The NDJSON encoding of collections in exports and imports.
 
 use steadfast_cli::api::bulk::Line;
 use steadfast_cli::api::command::Word;
@@ -8,11 +8,11 @@ use steadfast_raft::data::sequence::Item;
 use steadfast_raft::data::zset::Scored;
 use steadfast_raft::node::api::{Collection, Kind};
 
-/// Words past which the items of a line go on in the next one, and bytes.
+/// Limits on one line, in words and bytes; further items continue on the next.
 const LINE_WORDS: usize = 4_096;
 const LINE_BYTES: usize = 256 << 10;
 
-/// Writes the lines of a collection: the first as `line` has it, and more.
+/// Writes a collection: `line` first, then continuation lines.
 pub(crate) fn put_lines<E>(
     line: &Line,
     collection: &Collection,
@@ -31,7 +31,7 @@ pub(crate) fn put_lines<E>(
         if LINE_WORDS <= words.len() || LINE_BYTES <= bytes {
             put(&whole(&line, &mut words, &mut ends))?;
             bytes = 0;
-            // Its life was said.
+            // The expiry is on the first line only.
             line = Line { more: true, ttl_ms: None, expires_at_ms: None, ..line };
         }
         bytes += entry.len();

@@ -33,17 +33,17 @@ mod telemetry;
 mod tls;
 mod tools;
 
-/// The state of a node is millions of small allocations of which some are always replaced, beside the
-/// large and short-lived ones of its log and snapshots. glibc's allocator keeps what the latter leave
-/// behind; this one gives it back. Not with huge pages, which are seldom free as a whole.
+/// A node holds millions of small, churning allocations next to the large, short-lived ones of its
+/// log and snapshots. glibc's allocator keeps the freed memory; mimalloc returns it. Huge pages are
+/// off, because they are seldom entirely free.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What it is.
+/// The one-line description.
 const ABOUT: &str = "A strongly consistent, replicated cache: every acknowledged write survives, and \
                      every read is linearizable";
 
-/// A first minute with it.
+/// Examples for `--help`.
 const EXAMPLES: &str = "\
 Examples:
   steadfast dev                          a cluster on this machine, to try things out
@@ -109,7 +109,7 @@ enum Command {
     },
 }
 
-/// Returns the command line, without the client's options in the help of those that are none.
+/// Builds the command line, hiding client options from the help of non-client commands.
 fn command_line() -> clap::Command {
     with_tools(tool::without_empty_variables(Args::command()))
 }
@@ -153,7 +153,7 @@ fn complete(shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut completed(), "steadfast", &mut script);
     match std::io::stdout().write_all(&script) {
-        // The reader has seen enough, as `head` has.
+        // The pipe was closed, as by `head`.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         written => written.context("the completions cannot be printed"),
     }
@@ -267,7 +267,7 @@ mod tests {
         examples(&command_line(), &mut found);
         assert!(40 < found.len(), "{found:?}");
         for example in found {
-            // What comes behind is a shell's, or a remark.
+            // The rest is shell syntax or a comment.
             let ends = ["   ", " > ", " | ", " || ", " && ", ")", "  #"];
             let end =
                 ends.iter().filter_map(|end| example.find(end)).min().unwrap_or(example.len());

@@ -4,8 +4,7 @@
 //!   | base | clients: a quarter | log | data | as much again: snapshots, the allocator |
 //! ```
 //!
-//! The memory that this process may take by the control groups that it is in: those of its container, or
-//! of its service.
+//! The default limit comes from the cgroups of the process: its container's or its service's.
 
 use std::fs;
 use std::path::Path;
@@ -16,23 +15,23 @@ use tokio::sync::Semaphore;
 
 /// The program, the history for watches, and the buffers of snapshots.
 const BASE_BYTES: u64 = 96 << 20;
-/// The part of the limit for connections and their requests: one in so many.
+/// Connections and their requests get 1/N of the limit.
 const CLIENTS_PART: u64 = 4;
-/// More than that they do not need.
+/// The cap on that share.
 const CLIENTS_BYTES_MAX: u64 = 1 << 30;
-/// What a connection is counted with, besides large requests.
+/// Estimated memory per connection, without large requests.
 const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
 const REQUESTS_PART: u64 = 16;
-/// Most bytes of large Redis commands, without a limit.
+/// Maximum bytes of large Redis commands, without a limit.
 pub(crate) const COMMANDS_BYTES_MAX: usize = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`Pool`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
-/// Times that data may be in memory: a replica that writes or installs a snapshot has two versions of it.
+/// Copies of the data to budget for: a replica holds two while it writes or installs a snapshot.
 const DATA_COPIES: u64 = 2;
-/// The part of a limit that data gets though it does not fit: one in so many.
+/// Data gets at least 1/N of the limit, even if that does not fit.
 const DATA_PART_MIN: u64 = 8;
 
 /// What clients may take of a node's memory. Clones share it.
@@ -85,7 +84,7 @@ fn clients_bytes(limit_bytes: u64) -> u64 {
     CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_PART)
 }
 
-/// Returns how much data fits beside all else.
+/// Returns the memory left for data.
 fn room_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
     limit_bytes.saturating_sub(BASE_BYTES + clients_bytes(limit_bytes)).saturating_sub(log_bytes)
         / DATA_COPIES
@@ -96,7 +95,7 @@ pub(crate) fn data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
     room_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_PART_MIN)
 }
 
-/// Says why the settings cannot keep a node within a limit, if they cannot.
+/// Explains why the settings cannot keep a node within a limit, if so.
 pub(crate) fn misfit(limit_bytes: u64, settings: &Settings) -> Option<String> {
     let room_bytes = room_bytes(limit_bytes, settings.log_memory_bytes_max);
     let data_bytes = settings.memory_bytes_max.filter(|bytes| room_bytes < *bytes)?;
@@ -107,10 +106,10 @@ pub(crate) fn misfit(limit_bytes: u64, settings: &Settings) -> Option<String> {
     ))
 }
 
-/// From here on a limit means none: version 1 has no other word for it.
+/// Limits from here on mean unlimited: cgroup v1 has no other way to say so.
 const NONE_FROM_BYTES: u64 = 1 << 60;
 
-/// Returns the lowest of these limits, if there is one.
+/// Returns the lowest cgroup memory limit, if any.
 pub(crate) fn cgroup_limit_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     lowest_limit(&groups, Path::new("/sys/fs/cgroup"))
@@ -127,8 +126,8 @@ fn lowest_limit(groups: &str, root: &Path) -> Option<u64> {
             }
             _ => return None,
         };
-        // The groups above count, too. Where the host's name of the group means nothing in the container,
-        // the top one is the container's.
+        // Ancestor groups apply too. If the host's path does not exist in the container, the root
+        // is the container's group.
         let all = Path::new(group.trim_start_matches('/')).ancestors();
         let limits = all.filter_map(|group| {
             let limit = fs::read_to_string(hierarchy.join(group).join(file)).ok()?;

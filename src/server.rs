@@ -1,4 +1,4 @@
-//! A node's life: read the settings, open, serve, stop.
+//! A node's lifecycle: load the settings, open, serve, shut down.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -31,13 +31,13 @@ use crate::memory::{self, Memory};
 use crate::tls::{Tls, TlsNet};
 use crate::{directory, resp};
 
-/// How long a graceful stop takes at most. What runs services kills after 10 s.
+/// Maximum time for a graceful shutdown. Service managers kill after 10 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(7);
-/// The part of it that requests in progress have.
+/// The part of it for in-flight requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(6);
-/// The part of that in which connections that stand idle may still send a request.
+/// The part of that in which idle connections may still send a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long work on blocking threads may go on after that: that of other threads, and then that of the main one.
+/// The extra wait for blocking tasks, first on the other threads and then on the main one.
 const BLOCKING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Runs a node until it is told to stop, or must.
@@ -76,7 +76,7 @@ pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
     ended
 }
 
-/// Makes this process break the promise that the environment names, in a build made for that.
+/// Activates the mutant that the environment names, in builds with that feature.
 fn become_a_mutant() -> Result<(), mutant::Refused> {
     let Some(mutant) = Mutant::chosen()? else { return Ok(()) };
     tracing::warn!(
@@ -88,20 +88,20 @@ fn become_a_mutant() -> Result<(), mutant::Refused> {
     Ok(())
 }
 
-/// Has the system kill this process when the one that started it dies. It could not do more for
-/// itself if it stood still; and the log is made for `kill -9`.
+/// Has the kernel kill this process when its parent dies. SIGKILL works even on a stopped process,
+/// and the log is crash-safe.
 fn die_with(parent: i32) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .context("the system does not end this process with its parent")?;
-    // It may have died before that.
+    // The parent may already be dead.
     if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent) {
         bail!("process {parent}, for which this node was to run, is gone");
     }
     Ok(())
 }
 
-/// Raises the number of files that this process may have open as far as the system lets it: many
-/// systems begin with fewer than there may be connections. Returns it, if there is a bound.
+/// Raises the open-file limit to the hard limit, because the default is often below the connection
+/// limit. Returns it, if finite.
 fn take_all_files() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };
@@ -141,12 +141,12 @@ async fn serve(
     let node = tokio::select! {
         node = starting => node?,
         name = stop.next() => {
-            // Whatever it was about may be cut off anywhere.
+            // Startup is safe to interrupt at any point.
             tracing::info!("{name} during the start: stopped");
             return Ok(());
         }
     };
-    // Half of the files are for HTTP and the node itself, where others share them.
+    // With Redis ports, half of the descriptors stay for HTTP and the node itself.
     let has_redis = redis.is_some() || redis_cluster.is_some();
     let (files, redis_files) = (
         files.map(|files| if has_redis { files / 2 } else { files }),
@@ -190,7 +190,7 @@ format!("the audit log {} cannot be written, so the node did not start; create i
 })
 }
 
-/// Listens for Redis clients, if there is where.
+/// Listens for Redis clients, if configured.
 async fn listen_for_redis(
     address: Option<SocketAddr>,
     flag: &str,
@@ -202,7 +202,7 @@ async fn listen_for_redis(
     Ok(Some((listener, address)))
 }
 
-/// Waits until one of these accepts no clients any more.
+/// Waits until one of these listeners fails.
 async fn any_failed(servers: &mut [resp::Server]) {
     let mut failed: FuturesUnordered<_> = servers.iter_mut().map(resp::Server::failed).collect();
     if failed.next().await.is_none() {
@@ -221,8 +221,8 @@ fn what_next(config: &Config) -> String {
     )
 }
 
-/// Stops: no new connections, leadership handed over, requests answered. Only then does the node
-/// stop: until then it forwards those requests to whoever leads.
+/// Shuts down gracefully: stops accepting, transfers leadership, finishes requests. The node stops
+/// last, so it can forward those requests to the new leaders.
 async fn shutdown(server: Server, redis: Vec<resp::Server>, node: &Node) {
     let started = Instant::now();
     let (idle_until, drained) = (started + IDLE_TIMEOUT, started + DRAIN_TIMEOUT);
@@ -232,8 +232,8 @@ async fn shutdown(server: Server, redis: Vec<resp::Server>, node: &Node) {
     tracing::info!("stopped");
 }
 
-/// Tells the service manager how this node is, if one wants to know. It is ready once it answers: whoever
-/// is to found its cluster waits for that.
+/// Notifies systemd, if present. The node counts as ready once it responds, because bootstrap waits
+/// for that.
 fn tell_manager(state: &NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(std::slice::from_ref(state)) {
         tracing::warn!(%error, %state, "the service manager cannot be told");
@@ -254,7 +254,7 @@ fn node_config(config: Config) -> NodeConfig {
     }
 }
 
-/// The real doors to the outside.
+/// The real clock, disk and network.
 fn seams(data: &Path, tls: Option<Tls>, threads: Threads) -> anyhow::Result<Seams> {
     let snapshots = SledSnapshots::open(&data.join("snapshots")).with_context(|| {
         format!(
@@ -275,8 +275,7 @@ fn seams(data: &Path, tls: Option<Tls>, threads: Threads) -> anyhow::Result<Seam
     })
 }
 
-/// Has SIGHUP, which ends a process that does not listen, do nothing: it comes when a terminal closes, and
-/// from those who expect settings to be read anew.
+/// Ignores SIGHUP, which is sent when a terminal closes and by tools that expect a reload.
 fn outlive_hangups() -> anyhow::Result<()> {
     let mut hangups =
         signal(SignalKind::hangup()).context("the system lets no signal be handled")?;

@@ -1,6 +1,6 @@
-//! `steadfast export --data`: the keys of nodes that do not run, from their data directories.
+//! `steadfast export --data`: exports keys from the data directories of stopped nodes.
 //!
-//! Shard after shard, so that no more than one is in memory.
+//! Only one shard is in memory at a time.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, BufWriter, Write};
@@ -24,7 +24,7 @@ use crate::items;
 /// Bytes of lines that are written at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Carries it out.
+/// Runs the command.
 pub(crate) fn export(export: &Export) -> Result<Output, CommandError> {
     let scratch = Scratch::make()?;
     let open = |path: &PathBuf| StoppedNode::open(path, &scratch.0).map_err(refused);
@@ -116,7 +116,7 @@ fn keys(state: &State, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
     Ok(count)
 }
 
-/// Returns the line of a key, without its items, with what was left of its life when the state was last written.
+/// Returns a key's line without its items, with its TTL as of the last write to the state.
 fn line(key: &[u8], stored: &Stored, now: LogTime) -> Line {
     let expires_at_ms = stored.deadline().map(|deadline| deadline.0);
     let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(now.0));

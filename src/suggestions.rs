@@ -1,6 +1,6 @@
-//! What people type who know other programs, and what it is called here.
+//! "Did you mean" suggestions for commands that users know from other programs.
 //!
-//! clap finds what is written alike, which is no help here: it takes `status` for `start`.
+//! clap suggests by spelling, which misleads here: it offers `start` for `status`.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
@@ -9,7 +9,7 @@ use steadfast_raft::data::{Keys, OPERATIONS, Operation};
 
 use crate::command_line;
 
-/// Guesses of commands, each with the one that does it. Those of two words come first.
+/// Common wrong commands and their equivalents here. Two-word entries come first.
 const COMMANDS: &[(&[&str], &str)] = &[
     (&["kv get"], "get KEY"),
     (&["kv put"], "put KEY VALUE"),
@@ -49,7 +49,7 @@ const OF_REDIS: [&str; 5] = ["flushall", "flushdb", "psubscribe", "publish", "su
 /// Commands that have others below them.
 const GROUPS: [&str; 4] = ["cluster", "node", "placement", "shard"];
 
-/// Returns the error with what was probably meant in place of what is written alike. `typed`: all words.
+/// Replaces clap's suggestion with the likely intended command. `typed`: all arguments.
 pub(crate) fn guided(mut error: clap::Error, typed: &[String]) -> clap::Error {
     hush(&mut error);
     let meant = if error.kind() == ErrorKind::InvalidSubcommand {
@@ -83,7 +83,7 @@ fn meant_command(error: &clap::Error, typed: &[String]) -> Option<String> {
         let operation = operations().find(|it| it.name.eq_ignore_ascii_case(&word))?;
         Some(format!("do {} {}", operation.name, operation.words))
     })?;
-    // Below `shard` the keys are not meant.
+    // Under `shard`, key commands are not suggested.
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let group = GROUPS.iter().find(|group| usage.contains(&format!("steadfast {group}")));
     let fits = group.is_none_or(|group| meant.starts_with(group));
@@ -95,7 +95,7 @@ fn operations() -> impl Iterator<Item = &'static Operation> {
     OPERATIONS.iter().copied().filter(|it| it.keys != Keys::NONE)
 }
 
-/// Returns what the help of `do` says last.
+/// Returns the footer of `do --help`.
 pub(crate) fn all_operations() -> String {
     let mut lines: Vec<_> = operations()
         .map(|it| format!("  {} {}", it.name, it.words).trim_end().to_owned())
@@ -104,7 +104,7 @@ pub(crate) fn all_operations() -> String {
     format!("Operations:\n{}", lines.join("\n"))
 }
 
-/// Takes hidden commands out of what the error offers.
+/// Removes hidden commands from the error's suggestions.
 fn hush(error: &mut clap::Error) {
     let commands = command_line();
     let is_hidden =

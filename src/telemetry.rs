@@ -1,13 +1,12 @@
-//! What the process says about itself, on standard error.
+//! Logging to standard error.
 //!
-//! Who reads that may be slow, or gone, and the disk that it is written to may be full. None of it may
-//! hold up a node's requests, let alone end one of its tasks: so a node's lines go through a thread of
-//! their own.
+//! The reader may be slow or gone, or its disk full. That must not delay requests or kill a task,
+//! so a node's log lines go through a dedicated thread.
 //!
 //! ```text
-//!   tracing --> Scribe --> queue, bounded --> thread "messages" --> standard error
+//!   tracing --> writer --> queue, bounded --> thread "messages" --> standard error
 //!                 |                             |
-//!                 +-- waits, for an error ------+  it is often the last thing that a process says
+//!                 +-- waits, for an error ------+  it is often the last line before an exit
 //! ```
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -24,15 +23,15 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-/// The environment variable that says what to trace, in tracing's own words: `info,openraft=debug`.
+/// The environment variable with the log filter, in tracing's syntax: `info,openraft=debug`.
 pub(crate) const ENV: &str = "STEADFAST_LOG";
-/// Most lines that wait to be written. More are left out, and counted.
+/// Maximum lines that wait to be written. More are left out, and counted.
 const LINES_MAX: usize = 4_096;
-/// How long whoever reports an error waits until it is written, at most.
+/// How long logging an error may block until it is written.
 const WRITE_WAIT: Duration = Duration::from_millis(500);
 
-/// Starts to write traces. A node says what it does; a command only what is wrong. Keep what this
-/// returns to the end: then the last lines are written, too.
+/// Starts logging: info for a node, warnings for a command. Keep the result until exit, when it
+/// flushes the last lines.
 ///
 /// openraft warns of each heartbeat that does not arrive: hundreds a second while a peer is down.
 /// The transport says once that the peer is gone, so only openraft's errors are shown.
@@ -56,7 +55,7 @@ pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<FlushOnDro
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
-        // It would print what it cannot print, and panic.
+        // It would report a failed write on standard error, and panic.
         .log_internal_errors(false)
         .with_ansi(!plain && io::stderr().is_terminal())
         .init();
@@ -66,8 +65,8 @@ pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<FlushOnDro
     log_writer.map(FlushOnDrop)
 }
 
-/// Returns what to trace. Where no level is named, perhaps for a slip, what goes for others still does:
-/// a node that says nothing does not say either why it ended.
+/// Returns the filter. Without a global level the default applies, so a typo cannot hide why a node
+/// exited.
 fn directives(typed: &str, default: &str) -> String {
     let parts = typed.split(',').map(str::trim).filter(|part| !part.is_empty());
     let parts = parts.map(|part| if part.eq_ignore_ascii_case("warning") { "warn" } else { part });
@@ -78,7 +77,7 @@ fn directives(typed: &str, default: &str) -> String {
     parts.join(",")
 }
 
-/// Says of a panic what the standard library would write to standard error itself, and wait for.
+/// Logs a panic in place of the standard hook, which would block on standard error.
 fn report(panic: &PanicHookInfo<'_>) {
     let what = panic.payload_as_str().unwrap_or("it says nothing");
     let at = panic.location().map(ToString::to_string).unwrap_or_default();
@@ -102,7 +101,7 @@ struct LogWriter {
 #[derive(Debug)]
 struct Line {
     text: Vec<u8>,
-    /// Who waits until it is written.
+    /// Notified once it is written.
     waiting: Option<SyncSender<()>>,
 }
 
@@ -110,7 +109,7 @@ struct Line {
 struct State {
     /// Lines that were left out since the last one that was written.
     lost: AtomicU64,
-    /// Whether somebody has waited in vain since then: nobody else does.
+    /// Whether a wait has timed out since then; if so, nobody else waits.
     is_stuck: AtomicBool,
 }
 
@@ -132,7 +131,7 @@ impl LogWriter {
         }
     }
 
-    /// Waits until all that was said is written, but not for long, and not where nothing moves.
+    /// Flushes the queue, with a timeout, unless the writer is stuck.
     fn finish(&self) {
         let (waiting, written) = sync_channel(1);
         let last = Line { text: Vec::new(), waiting: Some(waiting) };
@@ -145,7 +144,7 @@ impl LogWriter {
     }
 }
 
-/// Writes lines until nobody can say any more. What cannot be written is left out.
+/// Writes lines until all senders are gone, dropping those that fail.
 fn write(lines: &Receiver<Line>, mut output: impl Write, state: &State) {
     for Line { text, waiting } in lines {
         let lost = state.lost.swap(0, Ordering::Relaxed);
@@ -164,7 +163,7 @@ fn write(lines: &Receiver<Line>, mut output: impl Write, state: &State) {
     }
 }
 
-/// What is said in one event.
+/// The text of one event.
 #[derive(Debug)]
 struct Event<'a> {
     log_writer: &'a LogWriter,
@@ -213,7 +212,7 @@ mod tests {
 
     use super::*;
 
-    /// Standard error as it may be.
+    /// A mock standard error.
     #[derive(Clone, Debug, Default)]
     struct Output {
         written: Arc<Mutex<Vec<u8>>>,

@@ -1,8 +1,7 @@
-//! Commands that are programs of their own, beside this one: a node carries nothing of them.
+//! Subcommands that are separate executables, so the server does not link them.
 //!
-//! `steadfast jepsen run` becomes `steadfast-jepsen run`, in the same process: whoever started it has its signals,
-//! its terminal and its exit code. Options that all commands take may stand in front of the name; they go
-//! with the rest.
+//! `steadfast jepsen run` execs `steadfast-jepsen run`, so signals, terminal and exit code pass
+//! through. Global options may precede the name and are passed on.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -13,10 +12,10 @@ use clap::CommandFactory;
 use steadfast_cli::command::tool::{DESCRIBE, Description, NotFound, find};
 use steadfast_cli::exit::Exit;
 
-/// A command that is a program of its own.
+/// An external subcommand.
 #[derive(Debug)]
 pub(crate) struct Tool {
-    /// What is typed behind `steadfast`.
+    /// The subcommand's name.
     pub(crate) name: &'static str,
     /// What it does, in a line.
     summary: &'static str,
@@ -38,11 +37,11 @@ pub(crate) const TOOLS: &[Tool] = &[
     },
 ];
 
-/// Returns the tool that was asked for, and the words for it. `typed`: all words, this program's name first.
+/// Returns the requested tool and its arguments. `typed`: all arguments, including the program name.
 pub(crate) fn asked(typed: &[OsString]) -> Option<(&'static Tool, Vec<OsString>)> {
     let options = crate::Args::command();
     let options = options.get_arguments().cloned().map(|arg| arg.env(None::<&str>));
-    // Everything behind the first word that is no option of all commands.
+    // Everything after the first word that is not a global option.
     let line = clap::Command::new("steadfast").args(options).allow_external_subcommands(true);
     let matches = line.disable_help_subcommand(true).try_get_matches_from(typed).ok()?;
     let (name, rest) = matches.subcommand()?;
@@ -63,13 +62,13 @@ impl Tool {
         clap::Command::new(self.name).about(self.summary)
     }
 
-    /// Returns the command as shells complete it, by the program's own word, if it is there.
+    /// Returns the command for shell completion, as described by the tool itself if it is installed.
     pub(crate) fn described(&self) -> clap::Command {
         let told = find(self.program).ok().and_then(|program| describe(&program));
         told.map_or_else(|| self.listed(), Description::into_command)
     }
 
-    /// Runs the program with these words, in place of this one.
+    /// Execs the program with these arguments.
     pub(crate) fn run(&self, words: &[OsString]) -> ExitCode {
         let (why, next) = match find(self.program) {
             Ok(program) => {

@@ -1,4 +1,4 @@
-//! HTTP and a map, and nothing else: what `steadfast bench compare --with bare` measures beside the product.
+//! A bare HTTP server over a map: the baseline for `steadfast bench compare --with bare`.
 //!
 //! `bare 127.0.0.1:8080` takes `PUT` and `GET /v1/kv/{key}`. Nothing is kept, replicated or checked. It serves on
 //! one thread, with the libraries that the product serves with.

@@ -1,4 +1,4 @@
-//! The one door to the clocks.
+//! The only module that reads clocks.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(crate) fn seconds(nanos: Nanos) -> f64 {
     nanos as f64 / SECOND as f64
 }
 
-/// Does nothing for a while. For the main thread alone: it delays whatever else its thread does.
+/// Sleeps. Only for the main thread, because it blocks.
 #[expect(clippy::disallowed_methods, reason = "nothing here runs on an asynchronous runtime")]
 pub(crate) fn pause(duration: Duration) {
     std::thread::sleep(duration);

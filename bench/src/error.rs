@@ -1,4 +1,4 @@
-//! Why a command did not do what it should, as people are told.
+//! Errors, with advice for the user.
 
 use steadfast_cli::exit::Exit;
 
@@ -11,7 +11,7 @@ pub(crate) struct BenchError {
 }
 
 impl BenchError {
-    /// It was asked for wrongly.
+    /// A usage error.
     pub(crate) fn usage(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self { what: what.into(), next: next.into(), exit: Exit::Usage }
     }
@@ -21,7 +21,7 @@ impl BenchError {
         Self { what: what.into(), next: next.into(), exit: Exit::Unavailable }
     }
 
-    /// This machine does not play along.
+    /// A failure of this machine.
     pub(crate) fn unexpected(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self { what: what.into(), next: next.into(), exit: Exit::Unexpected }
     }

@@ -1,4 +1,4 @@
-//! The flags of a load: what was typed becomes a [`Load`] and the servers that take it.
+//! Turns command-line flags into a [`Load`] and its target.
 
 use std::fs::File;
 use std::io::{IsTerminal, Write};
@@ -17,7 +17,7 @@ use crate::target::{Route, Target, read_tls};
 use crate::units::{self, grouped};
 use crate::wire::{Protocol, Shape};
 
-/// What `--help` says first.
+/// The long help text.
 pub(crate) const HELP: &str = "\
 Puts a load on a cluster, and measures how it answers.
 
@@ -37,11 +37,11 @@ Keys are called bench: and ten digits. They are written before they are read, an
 the right one, for reads to the last byte of the value; all others are failures, which are told by their kind and
 make this end with exit code 1.";
 
-/// Most clients, requests at a time, and threads.
+/// Maximum clients, requests at a time, and threads.
 const CONNECTIONS_MAX: u64 = 50_000;
 const DEPTH_MAX: u64 = 10_000;
 const THREADS_MAX: u64 = 256;
-/// How long an answer may take, unless it is said. Our own nodes give up before, and say why.
+/// The default timeout. Our nodes time out earlier, with a reason.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The flags of `steadfast bench`.
@@ -171,7 +171,7 @@ impl Flags {
         Ok(report)
     }
 
-    /// Refuses what does not go together.
+    /// Rejects what does not go together.
     fn check(&self) -> Result<(), BenchError> {
         if self.ttl.is_some() && self.protocol == Protocol::Etcd {
             let what = "--ttl is not for etcd, whose keys expire by leases";
@@ -232,7 +232,7 @@ fn token(path: &Path) -> Result<Arc<str>, BenchError> {
     token.map_err(|what| BenchError::usage(what, "name the file that the servers have"))
 }
 
-/// Opens the file of the page, before anything is measured that could not be written then.
+/// Opens the report file up front, so a bad path fails before the measurement.
 fn writable(path: &Path) -> Result<File, BenchError> {
     File::create(path).map_err(|error| no_page(path, &error))
 }
@@ -242,7 +242,7 @@ fn no_page(path: &Path, error: &std::io::Error) -> BenchError {
     BenchError::usage(what, "name another file by --report FILE")
 }
 
-/// Tells the person something, if someone looks.
+/// Prints progress to standard error.
 pub(crate) fn say(text: &str) {
     let mut stderr = std::io::stderr().lock();
     drop(stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush()));

@@ -1,4 +1,4 @@
-//! `steadfast bench grow`: what a cluster takes, and how it answers, as it gets fuller.
+//! `steadfast bench grow`: a cluster's resource use and latency as it fills up.
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -15,7 +15,7 @@ use crate::target::Route;
 use crate::units::{self, digits3, grouped};
 use crate::wire::Protocol;
 
-/// What `--help` says first.
+/// The long help text.
 pub(crate) const HELP: &str = "\
 Fills a cluster step by step, and measures what that takes and how it answers then.
 
@@ -32,7 +32,7 @@ latencies show whether snapshots get in the way. At the end one node is ended an
 const CONNECTIONS: usize = 64;
 /// How many keys the first step has, at most: how a cluster answers that is almost empty.
 const FIRST_STEP: u64 = 100_000;
-/// How long nodes get into their stride before each measurement.
+/// Warm-up before each measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The flags of `steadfast bench grow`.
@@ -90,7 +90,7 @@ pub(crate) struct Step {
     pub(crate) memory_per_key: f64,
     pub(crate) writes_per_second: f64,
     pub(crate) reads_per_second: f64,
-    /// Latencies of writes that are due half as fast as they were answered.
+    /// Write latencies at half of the maximum throughput.
     pub(crate) half_p50_us: f64,
     pub(crate) half_p99_us: f64,
     pub(crate) failed: u64,
@@ -196,7 +196,7 @@ impl Growth {
         self.steps.iter().map(|step| step.failed).sum()
     }
 
-    /// Returns what people read.
+    /// Renders it as text.
     pub(crate) fn to_text(&self) -> String {
         let latency = |us: f64| units::latency(units::whole(us * 1e3));
         let rate = |rate: f64| grouped(units::whole(rate));

@@ -1,4 +1,4 @@
-//! Which keys are asked for, and what they are called.
+//! Key names and key distributions.
 //!
 //! A key is `bench:` and ten digits, sixteen bytes in all.
 
@@ -12,11 +12,11 @@ use crate::target::Leaders;
 pub(crate) const PREFIX: &str = "bench:";
 /// How many digits follow.
 pub(crate) const DIGITS: usize = 10;
-/// Most keys that there may be.
+/// Maximum keys that there may be.
 pub(crate) const COUNT_MAX: u64 = 1_000_000_000;
 /// Larger than [`COUNT_MAX`] and prime, so that multiplying by it modulo any count leaves out no key.
 const SCATTER: u64 = 2_654_435_761;
-/// How often to draw for a key that a certain node leads. One that leads any of them is met long before.
+/// Maximum draws to find a key that a given node leads; far more than needed if it leads any.
 const DRAWS_MAX: usize = 10_000;
 
 /// The digits of a key's number.
@@ -43,7 +43,7 @@ pub(crate) fn slot(digits: &Digits) -> u16 {
 /// Draws the keys to ask for.
 #[derive(Clone, Debug)]
 pub(crate) enum Keys {
-    /// Each of so many keys is as likely as any other.
+    /// Each of this many keys is as likely as any other.
     Uniform(u64),
     /// Some are asked for far more often.
     Zipf(Zipf),
@@ -84,7 +84,7 @@ impl Keys {
                 return Some((digits, leader));
             }
         }
-        // It leads nothing any more. Whoever gets this says so.
+        // It no longer leads anything; the server will say so.
         Some((self.draw(random)?, node.unwrap_or_default()))
     }
 
@@ -146,7 +146,7 @@ impl InOrder {
     }
 }
 
-/// Draws keys by Zipf's law: the k-th most wanted with a probability in proportion to `k^-exponent`.
+/// Draws keys by Zipf's law: the k-th most popular with a probability proportional to `k^-exponent`.
 ///
 /// By rejection-inversion (Hormann and Derflinger, 1996): a point below the curve `x^-exponent` is drawn by
 /// the inverse of the curve's integral, and its `x` rounded to a rank. That takes no table and, on average,
@@ -199,7 +199,7 @@ impl Zipf {
         }
     }
 
-    /// Draws a key. Those that are wanted most are scattered among the others.
+    /// Draws a key. The popular ones are scattered across the key space.
     fn draw(&self, random: &mut SmallRng) -> u64 {
         (self.rank(random) - 1) * SCATTER % self.count
     }

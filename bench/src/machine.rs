@@ -1,4 +1,4 @@
-//! What the system counts: processor time, memory and writes of processes, and how busy the machine is.
+//! Operating system counters: CPU time, memory and disk writes of processes, and machine load.
 
 use procfs::process::Process;
 use procfs::{CurrentSI, KernelStats};

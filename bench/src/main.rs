@@ -1,15 +1,15 @@
 //! `steadfast bench`: a load generator for this cluster, etcd and Redis, and a comparison of them.
 //!
-//! It is a black box: it links nothing of the server, and speaks what anyone speaks.
+//! It is a black-box tool: it links no server code and uses only public protocols.
 //!
 //! ```text
-//!   flags     what was typed -> a load
-//!   load      puts it on servers, and measures        report    for people, programs, and as a page
-//!   compare   servers side by side, in turns          grow      a cluster as it gets fuller
-//!   servers   starts them, and ends them
-//!   target    whom to ask, and who leads what         wire      requests and answers, as bytes
-//!   keys      which key comes next                    tally     latencies and failures
-//!   machine, clock, units, trouble                    what all of them share
+//!   flags     arguments -> a load
+//!   load      runs and measures it                    report    text, JSON and HTML
+//!   compare   servers side by side, in turns          grow      a cluster as it fills up
+//!   servers   starts and stops them
+//!   target    endpoints and leaders                   wire      requests and responses, as bytes
+//!   keys      key distributions                       tally     latencies and failures
+//!   machine, clock, units, error                      shared helpers
 //! ```
 
 use std::ffi::OsString;
@@ -47,7 +47,7 @@ use error::BenchError;
 use servers::process;
 use wire::Protocol;
 
-/// What a second Ctrl-C ends with, as shells have it.
+/// The exit code after a second Ctrl-C, by shell convention.
 const INTERRUPTED: i32 = 130;
 
 /// What was typed.
@@ -152,7 +152,7 @@ impl Args {
     }
 }
 
-/// Returns what a measurement ends with: a number that is no whole one must not pass for one.
+/// Returns the exit code: an incomplete measurement must not look like a complete one.
 fn exit(failed: u64, is_cut: bool) -> Exit {
     if failed == 0 && !is_cut { Exit::Done } else { Exit::Unexpected }
 }
@@ -169,7 +169,7 @@ fn print(
     };
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        // The reader has seen enough, as `head` has.
+        // The pipe was closed, as by `head`.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written.map_err(|error| {
             BenchError::unexpected(format!("the result cannot be printed: {error}"), "try again")
@@ -177,7 +177,7 @@ fn print(
     }
 }
 
-/// Returns what is set by the first signal that asks for an end. A second one ends at once.
+/// Returns a flag that the first termination signal sets. A second one exits at once.
 fn stop_on_signals() -> Result<Arc<AtomicBool>, BenchError> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -190,7 +190,7 @@ fn stop_on_signals() -> Result<Arc<AtomicBool>, BenchError> {
     Ok(stop)
 }
 
-/// Reads what was typed. What is wrong with it, help and descriptions are printed, and end this.
+/// Parses the arguments. Prints and exits on errors, help and descriptions.
 fn typed() -> Args {
     Args::read(std::env::args_os()).unwrap_or_else(|error| {
         let words_alone = Args::command().mut_args(|arg| arg.env(None::<&str>));
@@ -211,7 +211,7 @@ fn main() -> ExitCode {
         };
     }
     let args = typed();
-    // These become something else, or end with whoever started them.
+    // These exec another program, or exit with their parent.
     let is_helper = matches!(args.command, Some(Command::Hold { .. } | Command::Scratch { .. }));
     let ended = if is_helper {
         args.run(&AtomicBool::new(false))

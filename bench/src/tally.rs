@@ -1,4 +1,4 @@
-//! What came of requests: latencies, and failures by their kind.
+//! Latency histograms, and failure counts by kind.
 
 use std::collections::BTreeMap;
 
@@ -17,17 +17,17 @@ const KINDS_MAX: usize = 20;
 /// What all others are counted as.
 const OTHER: &str = "other";
 
-/// What came of requests.
+/// The result of requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
-    /// Latencies of reads that were answered rightly, and of writes.
+    /// Latencies of reads that were answered correctly, and of writes.
     pub(crate) reads: Histogram<u64>,
     pub(crate) writes: Histogram<u64>,
     /// How many of the reads found no key, where that may be.
     pub(crate) absent: u64,
     /// Failures by kind.
     pub(crate) failures: BTreeMap<String, Failure>,
-    /// Right answers before the measurement began.
+    /// Correct responses before the measurement began.
     pub(crate) warmed_up: u64,
     /// When the last answer came that was measured.
     pub(crate) last: Nanos,
@@ -53,7 +53,7 @@ impl Tally {
         }
     }
 
-    /// Counts a right answer.
+    /// Counts a correct response.
     pub(crate) fn answered(&mut self, writes: bool, latency: Nanos, now: Nanos) {
         let latencies = if writes { &mut self.writes } else { &mut self.reads };
         latencies.saturating_record(latency);
@@ -103,7 +103,7 @@ impl Tally {
         all
     }
 
-    /// Returns how many requests were answered rightly.
+    /// Returns how many requests were answered correctly.
     pub(crate) fn right(&self) -> u64 {
         self.reads.len() + self.writes.len()
     }

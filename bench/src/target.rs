@@ -1,4 +1,4 @@
-//! Which servers are asked, and which of them leads a key.
+//! The servers under load, and each key's leader among them.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -23,7 +23,7 @@ use crate::wire::http::{self, OTHER_VALUE};
 use crate::wire::redis::{self, Reply};
 use crate::wire::{Asked, Garbage, Protocol, Shape, Verdict, Wire};
 
-/// How long a question before the load may take.
+/// Timeout for setup requests.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
@@ -69,7 +69,7 @@ impl Leaders {
         self.0[usize::from(keys::slot(digits))].load(Ordering::Relaxed).into()
     }
 
-    /// Notes who leads these slots.
+    /// Records who leads these slots.
     pub(crate) fn set(&self, slots: RangeInclusive<u16>, server: usize) {
         // Nobody names more servers than this on a command line.
         let server = u8::try_from(server).unwrap_or(u8::MAX);
@@ -293,15 +293,14 @@ impl Target {
         Ok(target)
     }
 
-    /// Learns anew who leads what, if requests go by that. What cannot be learnt stays as it was, and is
-    /// asked for again soon.
+    /// Refreshes the leaders, if routing. Unknown ones are kept until the next refresh.
     pub(crate) fn refresh(&self, shape: &Shape) {
         if self.leaders.is_some() {
             self.note(ask_leaders(&self.endpoints, shape).unwrap_or_default());
         }
     }
 
-    /// Notes who leads what, of the servers to which there are connections.
+    /// Records who leads what, of the servers to which there are connections.
     fn note(&self, led: Led) {
         let Some(leaders) = &self.leaders else { return };
         for (slots, name) in led {
@@ -312,7 +311,7 @@ impl Target {
     }
 }
 
-/// Returns what to say of `who` does not answer as it should.
+/// The error for a server that does not respond properly.
 fn silent(who: &str, why: &str) -> BenchError {
     let wants_token = ["401", "NOAUTH", "WRONGPASS"].iter().any(|word| why.contains(word));
     let next = if wants_token {

@@ -1,4 +1,4 @@
-//! Numbers as people type and read them.
+//! Parses and formats numbers with units.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::keys;
 const VALUE_BYTES_MAX: usize = 16 << 20;
 /// How many letters of what a server says are shown.
 const SHOWN_MAX: usize = 200;
-/// Most requests a second that may be due, and the largest exponent of Zipf's law.
+/// Maximum requests a second that may be due, and the largest exponent of Zipf's law.
 const RATE_MAX: f64 = 1e7;
 const EXPONENT_MAX: f64 = 10.0;
 
-/// Rounds a number that is not negative.
+/// Rounds a non-negative number.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "both are cut off")]
 pub(crate) fn whole(number: f64) -> u64 {
     number.round() as u64
@@ -108,7 +108,7 @@ pub(crate) fn latency(nanos: Nanos) -> String {
     }
 }
 
-/// Writes a number below a thousand with three digits that mean something.
+/// Formats a number below a thousand with three significant digits.
 pub(crate) fn digits3(number: f64) -> String {
     if number < 9.995 {
         format!("{number:.2}")
@@ -134,7 +134,7 @@ pub(crate) fn bytes(bytes: f64) -> String {
     format!("{} {}", digits3(size), units[unit])
 }
 
-/// Returns text that a terminal shows and does not obey, on one line and not without end.
+/// Returns text escaped for a terminal, on one line and truncated.
 pub(crate) fn shown(text: &str) -> String {
     let text: String = text.chars().take(SHOWN_MAX).collect();
     visible::line(text.as_bytes())

@@ -1,4 +1,4 @@
-//! The program as people and scripts meet it: what it exits with, and what it says then.
+//! Exit codes and messages of the program.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,8 +1,8 @@
-//! Changes a value that others change too, and loses nobody's change.
+//! A read-modify-write that loses no concurrent update.
 //!
-//! The new value is stored only if the key is still at the version that was read. The change here, to
-//! add an item to a set, may be made twice without harm, so an outcome that is unknown is settled by
-//! trying again: the next read shows whether there is anything left to do.
+//! The new value is stored only if the key still has the version that was read. Adding an item to a
+//! set is idempotent, so an unknown outcome is resolved by retrying: the next read shows whether
+//! anything is left to do.
 //!
 //! ```sh
 //! steadfast dev &
@@ -15,7 +15,7 @@ use steadfast_cli::api::problem::{Outcome, code};
 use steadfast_cli::client::kv::{Condition, Consistency};
 use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
 
-/// Most attempts: past them there is more wrong than a race.
+/// Retry limit: more failures than this are not just a race.
 const ATTEMPTS_MAX: usize = 100;
 
 /// Adds `item` to the set at `key`, a line each, and returns the set.
@@ -46,8 +46,8 @@ async fn try_to_add(client: &Client, key: &[u8], item: &str) -> Result<String, C
     Ok(larger)
 }
 
-/// Returns whether another attempt may do better: somebody else was quicker, nothing was applied, or
-/// nobody knows, which this change bears.
+/// Returns whether to retry: after a lost race, an unapplied write or, since this change is
+/// idempotent, an unknown outcome.
 fn may_be_repeated(error: &ClientError) -> bool {
     match error {
         ClientError::Problem { problem, .. } => {

@@ -1,8 +1,7 @@
-//! Counts, and says how sure the count is.
+//! A counter that reports unknown outcomes.
 //!
-//! Adding one may not be done twice, so here an outcome that is unknown cannot be settled by trying
-//! again. It is handed to the caller, who then knows that the count is one higher or not: never is a
-//! step lost or counted twice behind anybody's back.
+//! An increment is not idempotent, so an unknown outcome cannot be retried. It is returned to the
+//! caller, so no increment is silently lost or counted twice.
 //!
 //! ```sh
 //! steadfast dev &
@@ -16,13 +15,13 @@ use steadfast_cli::client::incr::Incr;
 use steadfast_cli::client::kv::Condition;
 use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
 
-/// Most attempts: each waits for a leader, as long as a request may take.
+/// Maximum attempts: each waits for a leader, as long as a request may take.
 const ATTEMPTS_MAX: usize = 10;
 
 /// Adds one to the counter at `key`, and returns what it is then.
 ///
-/// An error whose outcome is [`Outcome::Unknown`] may have added one all the same; any other has
-/// not. One of these says that the key holds no number.
+/// An error with [`Outcome::Unknown`] may still have incremented; no other error has. One of those
+/// means that the key holds no number.
 pub(crate) async fn increment(client: &Client, key: &[u8]) -> Result<i64, ClientError> {
     let mut attempt = 1;
     loop {
@@ -33,7 +32,7 @@ pub(crate) async fn increment(client: &Client, key: &[u8]) -> Result<i64, Client
     }
 }
 
-/// Returns whether nothing was applied, and another attempt may do better.
+/// Returns whether nothing was applied and a retry may succeed.
 fn may_pass(error: &ClientError) -> bool {
     let passes = match error {
         ClientError::Problem { problem, .. } => problem.status == 503,

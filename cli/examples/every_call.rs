@@ -36,7 +36,7 @@ pub(crate) async fn keys(client: &Client) -> Result<(), Error> {
     let appeared = client.get_appeared(b"every/a", Duration::from_secs(1)).await?;
     println!("it is there: {}", appeared.found.is_some());
 
-    // Of many who miss it one computes it.
+    // On a miss, only one of many callers computes the value.
     let for_a_minute = Caching::fresh_for(minute);
     let slow = || async { Ok::<_, std::io::Error>("computed".into()) };
     println!("{:?}", client.get_or_compute(b"every/page", &for_a_minute, slow).await);
@@ -48,7 +48,7 @@ pub(crate) async fn keys(client: &Client) -> Result<(), Error> {
     println!("{} visits", counted.value());
     let deleted = client.delete(b"every/a", &Condition::EtagIs(stored.etag)).await?;
     println!("it was there: {}", deleted.existed);
-    // Whatever else can be done to data, in the words that Redis has for it.
+    // Any other operation, as a Redis-style command.
     let renewed = client.command(&[b"EXPIRE", b"every/visits", b"1800"]).await?;
     println!("{:?}", renewed.result);
     Ok(())
@@ -66,7 +66,7 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let request = TxnRequest { conditions: vec![absent], then: both, otherwise: vec![] };
     println!("there was none: {}", client.txn(&request).await?.answer.succeeded);
 
-    // Each by itself, wherever the keys are.
+    // Independent items, in any slots.
     let ops = vec![Op::put(b"every/b", b"2", Duration::from_secs(60)), Op::delete(b"every/c")];
     for item in client.batch(ops).await?.results {
         println!("{:?}", item.outcome);
@@ -87,7 +87,7 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
         lines.extend_from_slice(&piece);
     }
     println!("{} keys come back", client.import(lines.into(), 1, false).await?.stored);
-    // What one node has, if there is no majority.
+    // One node's local data, for when there is no quorum.
     let stale = Consistency::max_staleness(Duration::from_secs(60));
     let export = client.export_as(b"every/", None, stale).await?;
     println!("at most {:?} ms old", export.staleness_ms());
@@ -106,13 +106,13 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     println!("{} nodes", client.nodes().await?.nodes.len());
     println!("{} shards", client.shards(endpoint).await?.shards.len());
 
-    // The same as when it was founded, so nothing happens. One of the shards is the cluster's own.
+    // The same arguments as at bootstrap, so this is a no-op. One of the shards is the meta shard.
     let nodes: Vec<_> = view.nodes.iter().map(|node| node.peer.clone()).collect();
     let shards = u32::try_from(view.shards.len() - 1).expect("a few");
     let founded = client.init(&InitRequest { nodes, shards, replicas: 3 }).await?.founded;
     println!("founded just now: {founded}");
 
-    // Which keys go when a node is full. By default none do.
+    // The eviction policy. By default nothing is evicted.
     let policy = client.eviction().await?.policy;
     println!("a full node has the policy {}", client.set_eviction(&policy).await?.policy);
 
@@ -136,7 +136,7 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// What operators ask for.
+/// Membership changes.
 pub(crate) async fn members(client: &Client) -> Result<(), Error> {
     let plan = client.plan(&Change::Drain { node: 3 }).await?;
     println!("what a drain would do: {plan:?}");
@@ -149,7 +149,7 @@ pub(crate) async fn members(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Who may do what.
+/// Users and roles.
 pub(crate) async fn users(client: &Client) -> Result<(), Error> {
     let role = RoleRequest { write: vec!["example/".to_owned()], ..RoleRequest::default() };
     client.set_role("example", &role).await?;

@@ -1,4 +1,4 @@
-//! The first minute with the client. `docs/rust-client.md` shows what follows, and a test compares.
+//! A first example. `docs/rust-client.md` shows the same code, and a test compares the two.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it did")]
 

@@ -1,9 +1,9 @@
-//! Reads at any node, cheaply, and never misses one's own writes.
+//! Cheap reads at any node that never miss the client's own writes.
 //!
-//! A stale read asks nobody, so it may be older than what this client wrote a moment ago. Each answer
-//! says how many mutations its shard had seen, and a stale read can ask for as many. It says so itself
-//! if it falls behind all the same, and the read is then made again, linearizably: the slot of the key
-//! may be another shard's by now, which counts anew.
+//! A stale read is served locally, so it may predate this client's last write. Each response
+//! carries its shard's mutation count, and a stale read can require at least that count. If the
+//! response is behind anyway (the slot may have moved to a shard with another count), the read is
+//! repeated linearizably.
 //!
 //! ```sh
 //! steadfast dev &
@@ -17,7 +17,7 @@ use steadfast_cli::api::slot;
 use steadfast_cli::client::kv::{Condition, Consistency, Facts};
 use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
 
-/// What a client has written so far: the newest facts of each slot.
+/// The newest response metadata of each slot that this client wrote to.
 #[derive(Default)]
 pub(crate) struct Session(Vec<(u16, Facts)>);
 

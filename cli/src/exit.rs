@@ -1,4 +1,4 @@
-//! What the process says when it ends. Scripts depend on these numbers.
+//! Exit codes. Scripts depend on these numbers.
 
 use crate::api::problem::{Outcome, Problem, code};
 
@@ -10,19 +10,19 @@ pub enum Exit {
     Done = 0,
     /// Something unexpected happened.
     Unexpected = 1,
-    /// It was asked for wrongly.
+    /// The usage was wrong.
     Usage = 2,
     /// There is no such thing.
     NotFound = 3,
     /// The condition did not hold.
     PreconditionFailed = 4,
-    /// The caller may not.
+    /// The caller is not authorized.
     NotAuthorised = 5,
-    /// The cluster could not, and nothing was applied.
+    /// The cluster was unavailable, and nothing was applied.
     Unavailable = 6,
-    /// Nobody knows whether it took effect.
+    /// The outcome is unknown.
     OutcomeUnknown = 7,
-    /// What was waited for did not come in time.
+    /// A wait timed out.
     WaitDeadline = 8,
     /// A safety check refused it.
     Refused = 9,

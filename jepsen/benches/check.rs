@@ -1,8 +1,8 @@
 //! How long it takes to check a million operations: `cargo bench -p steadfast-jepsen`.
 //!
-//! A correct cluster is played, with clients that overlap and writes whose outcome is unknown. The
-//! history is checked as it is, by witness, and again without revisions, by zones. Another count of
-//! operations may follow as argument.
+//! Simulates a correct cluster with concurrent clients and indeterminate writes. The history is
+//! checked with revisions (witness) and without (zones). An argument overrides the number of
+//! operations.
 
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ fn event(
     Event { index, time_ns, process, kind, function, key, answer, error, fault, replicas }
 }
 
-/// Plays `count` operations: of the clients in turn one begins, and the one that waits longest ends.
+/// Simulates `count` operations: clients invoke in turn, and the oldest pending operation completes.
 fn play(count: u64, claims: bool) -> History {
     let mut pairing = Pairing::default();
     let mut state: Vec<Stored> = vec![None; usize::try_from(KEYS).expect("a few")];

@@ -1,4 +1,4 @@
-//! `steadfast jepsen doctor`: what can be broken here, and what is missing for the rest.
+//! `steadfast jepsen doctor`: which faults this machine can inject, and what the others need.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use crate::env::{Env, EnvError, Kind, Link, NEEDED, Plan, cannot, heal};
 use crate::nemesis::Nemesis;
 use crate::workload::Protocol;
 
-/// What `--help` says first.
+/// The long help text.
 pub const HELP: &str = "\
 Says which faults can be injected on this machine, and what to install for the others.
 
@@ -57,7 +57,7 @@ impl Doctor {
     }
 }
 
-/// Where the nodes of a run live, what cannot be broken there, and their program.
+/// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// Where.
@@ -89,12 +89,12 @@ impl Setup {
     }
 }
 
-/// Returns where nodes live if nobody says.
+/// Returns the default environment.
 fn best(found: &Probe) -> Kind {
     if found.netns.is_none() { Kind::Netns } else { Kind::Local }
 }
 
-/// How long strace may take to take hold of a process.
+/// How long strace may take to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -121,10 +121,10 @@ impl Probe {
     }
 }
 
-/// Finds out what can be broken on this machine by breaking it: two namespaces, two disks and a process of
-/// its own, which go again. That tools are installed says little inside a container.
+/// Probes this machine by injecting each fault into two namespaces, two disks and a dummy process.
+/// Inside a container, installed tools prove little.
 ///
-/// Tries all that needs more than anybody may do.
+/// Tries everything that needs privileges.
 pub fn probe() -> Probe {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("this machine can make an event queue and a timer");
@@ -203,7 +203,7 @@ async fn try_faults(env: &Env, found: &mut Probe) {
     note(&[Nemesis::SyncError, Nemesis::SlowSync], try_tracing().await);
 }
 
-/// Takes hold of a process that does nothing.
+/// Attaches strace to an idle process.
 async fn try_tracing() -> Result<(), EnvError> {
     STRACE.path()?;
     let idle = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn();

@@ -1,22 +1,21 @@
-//! Fault injection and consistency checking: a real cluster of real processes, driven by clients,
-//! broken in the ways that machines break, and checked by what the clients saw.
+//! Fault injection and consistency checking: runs clients against a real cluster, injects faults,
+//! and checks the history that the clients observed.
 //!
 //! ```text
-//!   command    what was typed                           doctor     what can be broken here
+//!   command    the command line                         doctor     which faults work on this machine
 //!     run        environment up -> workload and nemesis -> heal -> final reads -> checkers -> report
 //!       env        processes, networks and disks of the nodes
-//!       nemesis    faults, each with evidence that it bit
-//!       workload   clients: what they do, and what an answer means
-//!       observer   what nodes say of the cluster and of their replicas
+//!       nemesis    faults, each with evidence that it took effect
+//!       workload   clients, and the classification of responses
+//!       observer   polls nodes for leaders and replica state
 //!     checker    checkers over a history: valid, invalid or unknown
-//!     report     what a person looks at
-//!   history    what was done and seen, one line an event
-//!   mutants    nodes that are broken on purpose, and what catches them
+//!     report     the HTML report
+//!   history    operations and faults, one event per line
+//!   mutants    deliberately broken nodes, and the runs that catch them
 //! ```
 //!
-//! It is a black box: it starts the product's own binary and uses its public client, and links
-//! neither the server nor the consensus. So a history means the same wherever it comes from, and
-//! `jepsen check` checks those of any cluster.
+//! It is a black-box test: it starts the real binary, uses the public client, and links neither the
+//! server nor Raft. So `jepsen check` works on the history of any cluster.
 
 pub mod checker;
 pub mod command;

@@ -8,6 +8,6 @@ use steadfast_jepsen::command::{ABOUT, Command, HELP};
 fn main() -> ExitCode {
     let Line { globals, command, names_endpoints, .. } =
         Line::<Command>::read("jepsen", ABOUT, HELP);
-    // Only what was typed: a cluster that the environment names was not meant.
+    // Only endpoints from the command line: a cluster named by the environment is not meant.
     command.run(&globals, names_endpoints.then_some(&globals.endpoints))
 }

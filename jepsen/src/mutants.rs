@@ -1,26 +1,26 @@
-//! Nodes that are broken on purpose, and what catches them.
+//! Mutation testing: deliberately broken nodes, and the runs that must catch them.
 //!
-//! A green run says something only if a broken cluster would not have been green. So the product can
-//! be built with the feature `mutants`: each breaks one promise, where the promise is kept, when the
-//! environment names it. [`MATRIX`] says for each under which clients and which faults it must be
-//! caught. [`Cell::hunt`] starts a cluster of such nodes, checks it as any other, and says what caught it;
-//! and it does the same to nodes that are whole, of which nothing may be caught.
+//! A passing run means something only if a broken cluster would have failed it. With the feature
+//! `mutants`, an environment variable selects a mutant that breaks one guarantee. [`MATRIX`] lists
+//! the workload and faults under which each must be caught. [`Cell::hunt`] runs and checks a
+//! cluster of mutants and reports what caught it; a control run on unmodified nodes must catch
+//! nothing.
 //!
 //! A mutant is caught by
 //!
 //! - a checker that says `invalid`;
-//! - a node that ended or panicked although nobody killed it, or does not serve again: then the
-//!   product saw by itself that something is wrong;
-//! - a fault that a node must answer by ending, and did not: see [`Nemesis::must_end`].
+//! - a node that exited or panicked without being killed, or does not recover: the server itself
+//!   noticed the problem;
+//! - a node that survives a fault on which it must exit: see [`Nemesis::must_end`].
 //!
 //! `unknown` catches nothing.
 //!
-//! Mutants of what is on disk are hunted twice: power cuts must catch them, and `kill -9` must not,
-//! for what was written is in the page cache, which survives a process. That shows that it is the
-//! disk which was missed, and that `kill -9` proves nothing about disks.
+//! Durability mutants run twice: power cuts must catch them, and `kill -9` must not, because the
+//! page cache survives a process. That shows that the missing sync is what was caught, and that
+//! `kill -9` proves nothing about durability.
 //!
-//! It is a black box still: a mutant is a name in the environment of a node. That the names here are
-//! those of the product is for a test of the crate that links both.
+//! The harness knows a mutant only by name. A test in the crate that links both checks that the
+//! names match the server's.
 //!
 //! [`Nemesis::must_end`]: crate::nemesis::Nemesis::must_end
 
@@ -65,7 +65,7 @@ const CLIENTS: usize = 15;
 pub enum Faults {
     /// Faults of these kinds, drawn from the seed.
     Drawn(&'static [Nemesis]),
-    /// These, which take so many milliseconds, again and again: when, how long, what, to whom.
+    /// A fixed sequence with this period in milliseconds: start, duration, fault, target.
     Laid(u64, &'static [(u64, u64, Nemesis, Target)]),
 }
 
@@ -78,7 +78,7 @@ pub enum Expected {
     Missed,
 }
 
-/// One hunt.
+/// One test of a mutant.
 #[derive(Clone, Copy, Debug)]
 pub struct Cell {
     /// Which mutant.
@@ -148,8 +148,8 @@ impl Cell {
 
 /// A leader is cut off for longer than it takes to elect another.
 const LEADER_APART: Faults = Faults::Laid(5000, &[(500, 3500, Partition, Target::Leader(1))]);
-/// A leader stands still in the middle of a round, with answers on their way, until another leads; then
-/// it finds these answers, and reads that came meanwhile, at once.
+/// A leader is paused mid-round, with responses in flight, until another is elected; it then sees
+/// those responses and the queued reads at once.
 const LEADER_STANDS_STILL: Faults = Faults::Laid(3000, &[(500, 1900, Pause, Target::Leader(1))]);
 /// A leader is cut off while the others die and come back at once.
 const VOTERS_RESTART: Faults = Faults::Laid(
@@ -160,8 +160,8 @@ const VOTERS_RESTART: Faults = Faults::Laid(
 const POWER: Faults = Faults::Laid(5000, &[(1500, 100, PowerCutAll, Target::All)]);
 /// The same, but it is only processes that end.
 const KILLS: Faults = Faults::Laid(5000, &[(1500, 100, Kill, Target::All)]);
-/// A leader is cut off; another is elected while disks are slow, and stands still; a voter of it is
-/// struck, comes back and hears the old leader; then the new one goes on.
+/// A leader is partitioned; another is elected on slow disks and paused; one of its voters is
+/// killed, restarts and hears from the old leader; then the new leader resumes.
 const fn forgets_a_vote(strike: Nemesis) -> [(u64, u64, Nemesis, Target); 4] {
     [
         (500, 2700, Partition, Target::Leader(1)),
@@ -175,16 +175,16 @@ const VOTER_DIES: Faults = Faults::Laid(9000, &forgets_a_vote(Kill));
 
 /// What each mutant must be caught under.
 ///
-/// Faults are drawn from a seed where any of a kind will do. Where the lie shows only if several
-/// things happen in one order, they are laid out by hand, and the seed is left to the clients.
+/// Faults are random where any of a kind will do. If a bug shows only for one order of events, the
+/// schedule is fixed and the seed affects only the clients.
 ///
 /// All hunts.
 pub const MATRIX: &[Cell] = &[
     cell("follower-read", "linearizable", Register, LEADER_APART),
     cell("no-read-index", "linearizable", Register, LEADER_APART),
-    // One shard, for a page takes the leaders of all.
+    // One shard, because a page needs the leaders of all.
     cell("no-read-index", "set", Set, LEADER_APART).on_shards(1),
-    // Many clients, so that some have asked it when it goes on.
+    // Many clients, so that some have requests queued when it resumes.
     cell("read-joins-round", "linearizable", Register, LEADER_STANDS_STILL)
         .for_s(30)
         .on_shards(1)
@@ -265,11 +265,11 @@ pub fn names() -> BTreeSet<&'static str> {
     hunted.chain(BY_TEST.iter().map(|(name, ..)| *name)).collect()
 }
 
-/// How long all is well before the first fault.
+/// The fault-free time before the first fault.
 const HEALTHY: Duration = Duration::from_secs(1);
 const NODES: u32 = 3;
 
-/// What came of one run.
+/// The result of one run.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct HuntResult {
     /// What caught it, and how. Empty: nothing did.
@@ -293,7 +293,7 @@ impl Cell {
         })
     }
 
-    /// Runs it once, with mutants or with whole nodes, into a folder that is empty.
+    /// Runs it once, with mutant or unmodified nodes, in an empty folder.
     ///
     /// # Errors
     ///
@@ -367,7 +367,7 @@ fn caught(results: &Results, outcome: &Outcome) -> Vec<String> {
     by
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub const HELP: &str = "\
 Starts clusters that are broken on purpose, each in one way, and shows what catches it; then
 clusters that are whole, under the same faults, of which nothing may be caught.
@@ -387,8 +387,7 @@ Each run has its folder, with a report, and can be done again:
 Exits with 0 if every mutant was caught as it must be and every whole cluster was green, 11 if not,
 and 13 if some could not be hunted here, or nothing was started at all.";
 
-/// Most runs of a control: one of which too little was done to tell, on a machine that is busy, is done
-/// again, as `test-all` does.
+/// Maximum control runs: one with insufficient coverage is repeated, as in `test-all`.
 const CONTROL_RUNS_MAX: usize = 2;
 
 /// The matrix, and what is caught.
@@ -496,7 +495,7 @@ impl Mutants {
             }
             *seed += 1;
             row.took_s = began.elapsed().as_secs_f64();
-            // Once more, if a run like those before fits. What must be missed is not looked for.
+            // Repeat if another run fits in the time. A mutant that must be missed runs only once.
             let runs = u32::try_from(row.runs).unwrap_or(u32::MAX);
             let fits = began.elapsed() + began.elapsed() / runs <= self.budget;
             if row.good == Some(true) || cell.expected == Expected::Missed || !fits {
@@ -506,7 +505,7 @@ impl Mutants {
     }
 }
 
-/// Runs a cell's faults on whole nodes; once more, with another seed, if too little was done to tell.
+/// Runs a cell's faults on unmodified nodes, repeating with another seed if coverage is insufficient.
 async fn control(cell: &Cell, setup: &Setup, folder: &Path, number: usize, seed: &mut u64) -> Row {
     let mut row = Row::not_hunted("none", faults(cell), None, "");
     while row.runs < CONTROL_RUNS_MAX && row.good.is_none() {
@@ -579,9 +578,9 @@ fn faults(cell: &Cell) -> String {
     kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",")
 }
 
-/// Refuses a program that cannot be broken on purpose.
+/// Rejects a binary built without mutants.
 fn check_built(program: &Path) -> Result<(), CommandError> {
-    // No mutant is called so: a build that has some says which, and starts nothing.
+    // Given an unknown mutant, a build with mutants lists them and exits.
     let asked = Command::new(program)
         .args(["start", "--data", "/nonexistent/steadfast"])
         .env(ENV, "?")

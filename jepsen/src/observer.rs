@@ -1,4 +1,4 @@
-//! What nodes say of their cluster: who they are, who leads, whether all serve, and what state their replicas have.
+//! Polls the nodes for their identities, leaders, readiness and replica state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -14,9 +14,9 @@ use tokio::time::{Instant, timeout};
 use crate::history::{Recorder, Replica};
 use crate::workload::{self, Machine};
 
-/// How long to wait for a node to speak for itself.
+/// Timeout for a node's view.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time between two calls of the roll.
+/// Interval between polls of the nodes' identities.
 const ROLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Asks nodes.
@@ -25,7 +25,7 @@ pub struct Observer {
     client: Client,
 }
 
-/// A node that was found by its own word.
+/// A node and the endpoint that it answered at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Located {
     /// Its id in the cluster.
@@ -42,7 +42,7 @@ impl Observer {
 
     /// Returns what each node says that answers, with the place of its endpoint, in their order.
     async fn views(&self) -> Vec<(usize, ClusterView)> {
-        // All at once: whoever breaks things on time cannot wait for each that is down.
+        // Concurrently: the nemesis is on a schedule and cannot wait for each dead node.
         let mut asked = JoinSet::new();
         for (place, endpoint) in self.client.endpoints().iter().cloned().enumerate() {
             let client = self.client.clone();
@@ -57,8 +57,8 @@ impl Observer {
         views
     }
 
-    /// Asks who is where. `machines`: those of the endpoints, in their order. What is known of one that
-    /// does not answer stays.
+    /// Learns which node runs on which machine. `machines` is in endpoint order; an unresponsive
+    /// one keeps its last id.
     pub async fn learn_nodes(&self, machines: &[Machine]) {
         for (place, view) in self.views().await {
             machines[place].set_node(view.node.filter(|_| view.cluster.is_some()));
@@ -92,8 +92,8 @@ impl Observer {
         found.max().map(|(_, found)| found)
     }
 
-    /// Returns the nodes that vote in each shard, by the word of its leader, or else of a node that knows
-    /// of the highest term: others may not have heard yet that a replica has moved.
+    /// Returns each shard's voters according to its leader, or else a node with the highest term:
+    /// others may not know of a move yet.
     pub async fn voters(&self) -> BTreeMap<u32, BTreeSet<u32>> {
         let views = self.views().await;
         let mut heard: BTreeMap<u32, _> = BTreeMap::new();
@@ -114,7 +114,7 @@ impl Observer {
         let views = self.views().await;
         let members: Vec<_> = views.iter().filter(|(_, view)| view.cluster.is_some()).collect();
         let is_ready = |view: &ClusterView| {
-            // One that was taken off the map, or has not heard of all, is no part of a whole.
+            // A node that was removed, or does not know all members, does not count.
             let knows_all = view.nodes.len() == members.len() + out;
             view.unready.is_none() && knows_all && view.shards.iter().all(|it| it.leader.is_some())
         };
@@ -129,13 +129,13 @@ fn term(text: &str) -> (u64, u64) {
     (number.parse().unwrap_or_default(), node.parse().unwrap_or_default())
 }
 
-/// Time between two looks while things break, each at one shard.
+/// Polling interval during faults, one shard at a time.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// Time between two looks in the end.
+/// Polling interval at the end.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long all shards together may take to come to the same entry in the end.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
-/// How long to wait for the word of one replica: one that is paused has none.
+/// Timeout for one replica, which may be paused.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 /// Asks replicas for the hash of their state: now and then while things break, and in the end until
@@ -177,8 +177,8 @@ impl Compare {
         }
     }
 
-    /// Looks at each shard until all of its replicas on these nodes have applied the same entry, or for
-    /// so long. One that does not answer is noted as such. Returns the nodes that were asked.
+    /// Looks at each shard until all of its replicas on these nodes have applied the same entry, or
+    /// for this long. One that does not answer is noted as such. Returns the nodes that were asked.
     pub(crate) async fn settle(&self, observer: &Observer, among: &[u32]) -> BTreeSet<u32> {
         let mut asked = BTreeSet::new();
         let deadline = Instant::now() + SETTLE_MAX;
@@ -187,7 +187,7 @@ impl Compare {
             let voters =
                 self.nodes.iter().filter(|node| node.node().as_ref().is_some_and(is_meant));
             let voters: Vec<_> = voters.cloned().collect();
-            // Of somebody else's cluster there may be one node that can be asked.
+            // In an existing cluster only one node may be reachable.
             if voters.len() < 2 {
                 continue;
             }
@@ -212,7 +212,7 @@ impl Compare {
     /// Asks these nodes for their replica of a shard, all at once.
     async fn look(&self, shard: u32, nodes: &[Machine]) -> Vec<Replica> {
         let mut asked = JoinSet::new();
-        // Whose node that is now: it may be another by the time of the answer.
+        // Note the node id now: it may change before the response.
         let nodes = nodes.iter().filter_map(|node| Some((node.node()?, &node.endpoint)));
         let nodes: Vec<_> = nodes.collect();
         for &(id, endpoint) in &nodes {

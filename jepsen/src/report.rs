@@ -1,4 +1,4 @@
-//! What a person looks at: one HTML file that needs nothing but a browser.
+//! The run's report, as one self-contained HTML file.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,12 +1,12 @@
-//! A run, from nothing to a folder that can be checked.
+//! One run, from setup to a folder ready for checking.
 //!
 //! ```text
-//!   heal what earlier runs left -> environment up -> found the cluster -> clients
-//!     -> 5 s in which all is well -> faults -> heal, until all nodes serve -> final reads
-//!     -> nodes stop -> environment down, and nothing of it stays
+//!   clean up earlier runs -> environment up -> bootstrap the cluster -> start clients
+//!     -> 5 s without faults -> faults -> heal, until all nodes serve -> final reads
+//!     -> stop nodes -> environment down
 //! ```
 //!
-//! What is found in its folder is written beside it by [`crate::command::check`].
+//! [`crate::command::check`] writes the results into the same folder.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -79,10 +79,10 @@ pub enum RunError {
     Interrupted(&'static str),
 }
 
-/// How long all is well before the first fault, as a rule.
+/// The default fault-free time before the first fault.
 const HEALTHY: Duration = Duration::from_secs(5);
 
-/// Which keys go where they are to vanish: any, so that those in use do.
+/// The eviction policy for `cache`: random, so that keys in use are evicted too.
 const EVICTION: &str = "allkeys-random";
 
 /// What was asked for.
@@ -106,25 +106,25 @@ pub struct Options {
     pub time: Duration,
     /// What everything random is drawn from.
     pub seed: u64,
-    /// What nodes that are there already want to see. Those of our own want nothing.
+    /// The token of an existing cluster. Nodes started here need none.
     pub token: Option<Token>,
     /// The run's folder, absolute, which exists and is empty.
     pub folder: PathBuf,
     /// Variables of the nodes' environment: settings, or a mutant's name.
     pub environment: Vec<(String, String)>,
-    /// How long all is well before the first fault.
+    /// The fault-free time before the first fault.
     pub healthy: Duration,
     /// Seconds between two commits of a disk's journal; `None`: as the system does.
     pub commit_s: Option<u32>,
     /// The faults to follow, instead of drawing some.
     pub schedule: Option<Schedule>,
-    /// The least that must be done; what is asked for above comes on top.
+    /// The minimum coverage, in addition to what the options imply.
     pub minima: Minima,
     /// Whether to keep silent while it runs.
     pub quiet: bool,
 }
 
-/// What came of a run, checked or not.
+/// The result of a run, checked or not.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outcome {
@@ -134,7 +134,7 @@ pub struct Outcome {
     pub fail: u64,
     /// Operations of unknown outcome.
     pub info: u64,
-    /// How often each kind of fault was tried, and bit.
+    /// How often each kind of fault was attempted and took effect.
     #[serde(skip_deserializing)]
     pub faults: BTreeMap<&'static str, Tally>,
     /// Kinds of faults that could not be done here, and why.
@@ -144,7 +144,7 @@ pub struct Outcome {
     pub ours: bool,
     /// Milliseconds from the end of all faults until every node served; `None`: not in time.
     pub served_after_ms: Option<u64>,
-    /// What the cluster was still at when it had to be at rest, where nodes come and go.
+    /// The membership work still running when the cluster should have settled.
     pub restless: Option<String>,
     /// Nodes that ended although nobody killed them, and how.
     pub ended: Vec<String>,
@@ -185,10 +185,10 @@ impl Options {
         }
     }
 
-    /// Returns how the run is to be checked: each kind of fault that was asked for must have bitten, and
-    /// where several were to move leaders one must have moved; where members were to change some must have,
-    /// and in the midst of one something else must have broken, if that was to. Of the kinds that damage a disk it is the
-    /// first alone, for a node that refuses to go on is hit by no other.
+    /// Returns the checker settings. Each requested kind of fault must take effect; several leader
+    /// faults must move a leader; membership changes must complete, and one must overlap another
+    /// fault if any was requested. Only the first kind of disk corruption is required, because a
+    /// node that refuses to start is not hit again.
     fn settings(&self, schedule: &Schedule) -> Settings {
         let mut minima = self.minima.clone();
         minima.faults.extend(self.nemeses.iter().map(|nemesis| (nemesis.name().to_owned(), 1)));
@@ -239,7 +239,7 @@ impl Options {
 /// How long the final reads may take if not every node serves.
 const UNSERVED_READ_MAX: Duration = Duration::from_secs(15);
 
-/// Carries out a run. Its history is complete then, and not checked.
+/// Executes a run. Its history is complete then, and not checked.
 pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     let mut outcome = Outcome { ours: true, ..Outcome::default() };
     let nemeses = usable(options, &mut outcome);
@@ -283,7 +283,7 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
         let restless = driver.settle().await?;
         let (left, observer, out) = left(&driver.env, &machines)?;
         let served = wait_whole(&observer, out).await.filter(|_| restless.is_none());
-        // That nodes serve is not yet that clients were served, at every shard.
+        // Nodes being ready does not mean that every shard has served a client yet.
         tokio::time::sleep(options.healthy).await;
         Workload::finish(&shared, clients).await;
         say(options.quiet, "all is healed; every key is read through every node");
@@ -310,7 +310,7 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     Ok(outcome)
 }
 
-/// Has keys vanish where nodes are full.
+/// Enables eviction.
 async fn set_eviction(env: &Env) -> Result<(), RunError> {
     let endpoints: Vec<_> = env.nodes.iter().map(Node::endpoint).collect();
     let client = Client::new(&endpoints, None).map_err(|error| cluster(&error))?;
@@ -318,7 +318,7 @@ async fn set_eviction(env: &Env) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Returns the machines that clients ask, of which the first so many are founded as nodes 1, 2 and so on.
+/// Returns the machines that clients use. The first ones become nodes 1, 2 and so on at bootstrap.
 fn machines(env: &Env, founded: u32) -> Vec<Machine> {
     let machine = |node: &Node| {
         let id = node.place.id;
@@ -329,7 +329,7 @@ fn machines(env: &Env, founded: u32) -> Vec<Machine> {
     env.nodes.iter().map(machine).collect()
 }
 
-/// Returns the nodes of the cluster that have not refused to go on, who looks at them, and how many have.
+/// Returns the nodes that did not refuse to start, an observer of them, and how many refused.
 fn left(env: &Env, machines: &[Machine]) -> Result<(Vec<u32>, Observer, usize), RunError> {
     let left = env.nodes.iter().zip(machines).filter(|(node, _)| node.refused.is_none());
     let left: Vec<_> = left.map(|(_, machine)| machine).collect();
@@ -339,7 +339,7 @@ fn left(env: &Env, machines: &[Machine]) -> Result<(Vec<u32>, Observer, usize), 
     Ok((ids, observer, machines.len() - left.len()))
 }
 
-/// Writes down the faults and how the run is to be checked, before it begins.
+/// Writes the schedule and the checker settings before the run starts.
 fn set_down(options: &Options, schedule: &Schedule) -> Result<Settings, RunError> {
     write_json(&options.folder.join(SCHEDULE), &json!(schedule))?;
     let mut settings = options.settings(schedule);
@@ -349,7 +349,7 @@ fn set_down(options: &Options, schedule: &Schedule) -> Result<Settings, RunError
     Ok(settings)
 }
 
-/// Makes what the nodes live in, once what earlier runs left behind is gone.
+/// Cleans up after earlier runs and creates the environment.
 async fn environment(options: &Options, spares: u32) -> Result<Env, RunError> {
     if options.setup.kind == Kind::Netns {
         for run in env::heal()? {
@@ -372,8 +372,7 @@ async fn environment(options: &Options, spares: u32) -> Result<Env, RunError> {
     Ok(Env::make(&plan).await?)
 }
 
-/// Reads every key through every node. What is not read in time stays unread where not every node
-/// serves: one that does not answers nothing.
+/// Reads every key through every node, with a time limit if some node is not serving.
 async fn read_all(options: &Options, shared: &Arc<Shared>, served: bool) {
     let reading = options.workload.read_all(shared);
     if served {
@@ -405,7 +404,7 @@ async fn finish(
     shared: &Shared,
     outcome: &mut Outcome,
 ) -> Result<(), RunError> {
-    // All at once: each may take seconds to see its clients off.
+    // Concurrently: each may take seconds to drain its clients.
     for node in &mut env.nodes {
         if !node.reap() {
             node.ask_to_end();
@@ -507,7 +506,7 @@ fn cluster(error: &dyn std::error::Error) -> RunError {
     RunError::Cluster(format!("the cluster cannot be used: {error}"))
 }
 
-/// Drives a cluster that is there already. Nothing of it is broken, but its leaders may be moved.
+/// Runs against an existing cluster. The only fault is leadership transfer.
 pub async fn run_existing(options: &Options, endpoints: &[String]) -> Result<Outcome, RunError> {
     let token = options.token.as_ref();
     let client = workload::client(endpoints, None, token).map_err(|error| cluster(&error))?;
@@ -528,7 +527,7 @@ pub async fn run_existing(options: &Options, endpoints: &[String]) -> Result<Out
     let observer = Observer::new(&reached, token).map_err(|error| cluster(&error))?;
     let compare = Compare::new(&all, &recorder, token).map_err(|error| cluster(&error))?;
     let ids: Vec<_> = all.iter().filter_map(Machine::node).collect();
-    // Keys of nobody else: those of two runs differ by their seed and their process.
+    // A private key prefix, unique by seed and pid.
     let prefix = format!("jepsen/{:x}-{:x}/", options.seed, std::process::id());
     say(options.quiet, &format!("keys begin with {prefix}, and are deleted in the end"));
     let keys = options.workload.keys(shards, Protocol::Http);
@@ -582,11 +581,11 @@ async fn with_others(client: &Client, named: &[Machine], known: &[NodeView]) -> 
     all
 }
 
-/// Time between two lines on a terminal, and elsewhere.
+/// Interval between lines on a terminal, and elsewhere.
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_ELSEWHERE: Duration = Duration::from_secs(10);
 
-/// Tells the person something, if someone listens.
+/// Prints progress to standard error, unless quiet.
 fn say(quiet: bool, text: &str) {
     if quiet {
         return;

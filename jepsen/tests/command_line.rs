@@ -1,5 +1,5 @@
-//! The program `steadfast-jepsen` by itself. What it does to clusters is tested from the command line of the
-//! server, in `tests/cluster/jepsen.rs` of the repository.
+//! Tests `steadfast-jepsen` without a cluster. Tests with clusters are in the repository's
+//! `tests/cluster/jepsen.rs`.
 
 use std::process::{Command, Output, Stdio};
 

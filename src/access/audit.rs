@@ -1,7 +1,8 @@
-//! The audit log: a line of JSON for each change by an administrator, and for each refusal.
+//! The audit log: one JSON line per administrative change and per denied request.
 //!
-//! Lines have no values, no secrets and no keys, which are often secrets themselves. A thread of its own writes them;
-//! what it cannot write goes to standard error, so a full disk neither stops requests nor hides a change.
+//! Lines contain no values, secrets or keys (keys are often secrets themselves). A dedicated thread
+//! writes them and falls back to standard error, so a full disk neither blocks requests nor hides a
+//! change.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -17,9 +18,10 @@ use serde_json::{Value, json};
 use steadfast_raft::clock::{Clock, SystemClock};
 use steadfast_raft::data::access::Denied;
 
-/// Most lines that wait to be written.
+/// Maximum lines that wait to be written.
 const QUEUED_LINES_MAX: usize = 4_096;
-/// Most refusals that are written in a second, so that strangers cannot flood the disk. The next line counts the rest.
+/// Maximum denials logged per second, so that unauthenticated clients cannot fill the disk. The
+/// next line counts the rest.
 const REFUSALS_PER_SECOND_MAX: u32 = 20;
 /// How many `ACL LOG` shows.
 const RECENT_MAX: usize = 128;
@@ -27,7 +29,7 @@ const RECENT_MAX: usize = 128;
 /// Who did something.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Actor {
-    /// `None`: no user that there is.
+    /// `None`: not a known user.
     pub(crate) user: Option<String>,
     /// The name of the token that it logged in with.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,7 +37,7 @@ pub(crate) struct Actor {
     pub(crate) source: IpAddr,
 }
 
-/// A refusal.
+/// A denied request.
 #[derive(Clone, Debug)]
 pub(crate) struct Refused {
     pub(crate) time_ms: u64,
@@ -60,13 +62,13 @@ struct Refusals {
     skipped: u64,
 }
 
-/// A change on its way. It is written when it is dropped, so also if its client has gone.
+/// A change in progress. It is logged on drop, so also if its client disconnects.
 #[derive(Debug)]
 pub(crate) struct Change<'a> {
     audit: &'a Audit,
     actor: &'a Actor,
     action: String,
-    /// `applied`, `not_applied` or, until somebody says, `unknown`.
+    /// `applied`, `not_applied`, or `unknown` until set.
     pub(crate) outcome: &'static str,
     /// What it has set.
     pub(crate) detail: Option<String>,
@@ -93,12 +95,12 @@ impl Audit {
         Ok(Self { file: Some(queue), refusals: Mutex::default() })
     }
 
-    /// Begins to note a change.
+    /// Starts recording a change.
     pub(crate) fn change<'a>(&'a self, actor: &'a Actor, action: String) -> Change<'a> {
         Change { audit: self, actor, action, outcome: "unknown", detail: None }
     }
 
-    /// Notes that a user lacked a right.
+    /// Records that a user lacked a permission.
     pub(super) fn denied(&self, actor: &Actor, denied: &Denied) {
         match denied {
             Denied::Login => self.refused(actor, "auth", "AUTH"),
@@ -108,7 +110,7 @@ impl Audit {
         }
     }
 
-    /// Notes a refusal.
+    /// Records a denial.
     pub(crate) fn refused(&self, actor: &Actor, reason: &'static str, action: &'static str) {
         let mut refusals = self.refusals();
         // Under the lock, so that the times come in order.
@@ -126,7 +128,7 @@ impl Audit {
         self.refusals().recent.iter().cloned().collect()
     }
 
-    /// Forgets them. What is written stays.
+    /// Clears the recent denials. The log file is unaffected.
     pub(crate) fn forget_recent(&self) {
         self.refusals().recent.clear();
     }
@@ -157,7 +159,7 @@ impl Audit {
 }
 
 impl Refusals {
-    /// Takes one more. If it is to be written, returns how many before it were not.
+    /// Counts a denial. If it is to be logged, returns how many before it were suppressed.
     fn count(&mut self, refused: Refused) -> Option<u64> {
         if self.second != refused.time_ms / 1_000 {
             (self.second, self.written) = (refused.time_ms / 1_000, 0);

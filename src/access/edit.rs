@@ -1,4 +1,4 @@
-//! Changes of users and roles: read the newest, edit a copy, and swap it in unless another change came first.
+//! Changes to users and roles: read the latest version, edit a copy, and compare-and-swap it in.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,19 +13,20 @@ use tokio::time::Instant;
 
 use super::{DEFAULT_USER, Gate, secret};
 
-/// A change. It has passwords, so it cannot be printed.
+/// A change. Not `Debug`, because it contains passwords.
 pub(crate) enum Edit<'a> {
     /// Creates or replaces a role.
     SetRole(&'a str, Grant),
     DeleteRole(&'a str),
-    /// Changes a user. One that is new begins with nothing, and enabled or not.
+    /// Changes a user, creating it without any rights if it is new.
     SetUser {
         name: &'a str,
         starts_enabled: bool,
         edits: Vec<UserEdit>,
     },
     DeleteUser(&'a str),
-    /// Adds a token. With an overlap it may replace one of its name, which then lasts so long at most.
+    /// Adds a token. With an overlap it may replace one of the same name, which stays valid for at
+    /// most that long.
     AddToken {
         user: &'a str,
         token: UserToken,
@@ -50,7 +51,7 @@ pub(crate) enum UserEdit {
     Own(Box<dyn Fn(&mut Grant) + Send + Sync>),
 }
 
-/// Why nothing was changed, or nobody knows.
+/// Why a change failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EditError {
     #[error("{0}")]
@@ -64,7 +65,7 @@ pub(crate) enum EditError {
 }
 
 impl Gate {
-    /// Makes a change for the whole cluster, and returns what came of it.
+    /// Applies a change cluster-wide and returns the result.
     pub(crate) async fn edit(
         &self,
         node: &Node,
@@ -73,7 +74,7 @@ impl Gate {
     ) -> Result<Users, EditError> {
         loop {
             let before = node.newest_users(deadline).await?;
-            // By the newest users: the node that has let the caller in may have been behind.
+            // Check against the latest users: the node that authenticated the caller may be behind.
             let permission = Permission::new("ACL", "admin", Need::Admin);
             node.permit(|rights| rights.check(&permission, [])).map_err(RequestError::from)?;
             let mut users = Users::clone(&before);
@@ -111,7 +112,7 @@ impl Gate {
                 return Err(EditError::Invalid(why.to_owned()));
             }
             Edit::SetUser { name, starts_enabled, ref edits } => {
-                // A mistyped name must not pass for a user that was locked out.
+                // A mistyped name must not look like a successful lockout.
                 if starts_enabled
                     && matches!(edits[..], [UserEdit::Enable(false)])
                     && !users.users.contains_key(name)
@@ -190,7 +191,7 @@ fn add_token(
     Ok(())
 }
 
-/// Refuses what passes a bound, or names a role that is not there.
+/// Rejects exceeded limits and unknown roles.
 fn check(users: &Users) -> Result<(), EditError> {
     let within = |count: usize, max: usize, what: &str| match count <= max {
         true => Ok(()),
@@ -222,8 +223,8 @@ fn checked_name(name: &str) -> Result<String, EditError> {
     )))
 }
 
-/// Reads a prefix, with or without a star behind it. All keys are `*`, never an empty text, which is most often a
-/// variable that was not set.
+/// Parses a prefix, with an optional trailing star. All keys are `*`, never an empty string, which
+/// is usually an unset variable.
 pub(crate) fn prefix(text: &str) -> Result<String, EditError> {
     let prefix = text.strip_suffix('*').unwrap_or(text);
     let why = match () {

@@ -1,20 +1,19 @@
-//! Logins, for HTTP and the Redis protocol alike.
+//! Authentication for HTTP and the Redis protocol.
 //!
 //! ```text
-//!   token, or name and password --> Gate --> Login: a node that does only what this user may
+//!   token, or name and password --> Gate --> Login: a node handle limited to the user's rights
 //!
-//!   secret     passwords and tokens, and their hashes
-//!   throttle   failed logins slow down by source
-//!   edit       changes of users and roles
-//!   audit      who changed what, and who was refused
+//!   secret     passwords, tokens and their hashes
+//!   edit       changes to users and roles
+//!   audit      the log of changes and denials
 //! ```
 //!
-//! What rights allow is in [`steadfast_raft::data::access`].
+//! Authorization is in [`steadfast_raft::data::access`].
 //!
-//! Failed logins slow down: after ten from one source, one attempt a second gets its turn.
+//! Failed logins are throttled: after ten from one source, it gets one attempt per second.
 //!
-//! Sources share a fixed number of lines, by a hash that they cannot predict, so any number of them takes the same
-//! memory. An attempt counts as failed until it has succeeded: hanging up early saves nothing.
+//! Sources are mapped to a fixed number of buckets by a keyed hash, so memory is constant. An
+//! attempt counts as failed until it succeeds, so disconnecting early gains nothing.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -37,29 +36,29 @@ pub(crate) mod secret;
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// The user whose password is the cluster's token. Where nodes have none, everybody is this user.
+/// The user whose password is the cluster token. Without a token, every client is this user.
 pub(crate) const DEFAULT_USER: &str = "default";
 
 /// How long a password may wait for its turn to be checked.
 const PASSWORD_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long the refusal of a token is held back at most: less than any command waits for an answer.
+/// Maximum delay before a token is rejected: shorter than any command's timeout.
 const TOKEN_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Logs clients in. One for all ports of a node.
+/// Authenticates clients. Shared by all ports of a node.
 #[derive(Debug)]
 pub(crate) struct Gate {
     pub(crate) audit: Arc<Audit>,
     passwords: Passwords,
-    /// Guesses from one source at one user.
+    /// Failed attempts per source and user.
     guesses: Throttle,
-    /// Hashes that one source has had computed in vain.
+    /// Wasted password hashes per source.
     hashes: Throttle,
 }
 
 /// A client that has logged in.
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
-    /// The node, acting for it.
+    /// The node, restricted to this client's rights.
     pub(crate) node: Node,
     pub(crate) actor: Actor,
 }
@@ -78,7 +77,7 @@ pub(crate) enum LoginError {
 }
 
 impl Login {
-    /// Returns that of [`DEFAULT_USER`].
+    /// Returns a login as [`DEFAULT_USER`].
     pub(crate) fn of_default(node: &Node, source: IpAddr) -> Self {
         let actor = Actor { user: Some(DEFAULT_USER.to_owned()), ..Actor::unknown(source) };
         Self { node: node.clone(), actor }
@@ -90,7 +89,7 @@ impl Login {
     }
 }
 
-/// Whether a node knows no secret at all, so that whatever clients show means nothing to it.
+/// Whether the node has no secrets configured, so credentials cannot be checked.
 pub(crate) fn has_no_secrets(node: &Node) -> bool {
     !node.token().is_set() && !node.users().is_ok_and(|users| !users.users.is_empty())
 }
@@ -109,7 +108,7 @@ impl Gate {
         name: Option<&[u8]>,
         secret: &[u8],
     ) -> Result<Login, LoginError> {
-        // Clients that are given only a password send it as that of `default`, or of nobody.
+        // Clients configured with only a password send it as `default`, or with an empty name.
         let name = name.filter(|name| !name.is_empty() && *name != DEFAULT_USER.as_bytes());
         if name.is_none() && node.token().is_set() && node.token().is(secret) {
             return Ok(Login::of_default(node, source));
@@ -119,7 +118,7 @@ impl Gate {
             Err(why) if node.cluster().is_some() => return Err(LoginError::NotReady(why)),
             Err(_no_cluster) => Arc::default(),
         };
-        // Tokens cannot be guessed, so a right one never waits for what others at its address got wrong.
+        // Tokens cannot be guessed, so a valid one is never throttled for other clients' failures.
         let hash = secret::hash_token(secret);
         if let Some((owner, user, token)) = find_token(&users, &hash)
             && name.is_none_or(|name| name == owner.as_bytes())
@@ -133,7 +132,7 @@ impl Gate {
             return Err(LoginError::Wrong);
         }
         let known = name.and_then(|name| users.users.get_key_value(str::from_utf8(name).ok()?));
-        // A name that nobody has stays out of the log: it may be a password in the wrong place.
+        // Keep unknown names out of the log: one may be a misplaced password.
         let actor = Actor { user: known.map(|(name, _)| name.clone()), ..Actor::unknown(source) };
         let checked = if name.is_some() {
             let checking = self.check_password(&actor, known.map(|(_, user)| user), secret);
@@ -155,9 +154,9 @@ impl Gate {
     ) -> Result<SecretHash, LoginError> {
         let is_right =
             |hash: &_| user.is_some_and(|it| it.is_enabled && it.passwords.contains(hash));
-        // A user that is not there takes as long as one that is.
+        // An unknown user takes as long as a known one.
         let salt = user.map(|user| user.salt).unwrap_or_default();
-        // A remembered password waits its turn, too: a quick answer would tell that a guess is right.
+        // A cached password is throttled too: a fast response would reveal a correct guess.
         let guess = self.guesses.turn(actor.source, actor.user.as_deref()).await;
         if let Some(hash) = self.passwords.recall(salt, password).filter(is_right) {
             guess.succeeded();
@@ -196,19 +195,19 @@ fn find_token<'a>(
 }
 
 const LINES: u16 = 4_096;
-/// What a failure costs.
+/// The delay that a failure adds.
 const PENALTY: Duration = Duration::from_secs(1);
-/// How much a source may owe before it waits.
+/// How much delay a source may accumulate before it must wait.
 const CREDIT: Duration = Duration::from_secs(9);
 
 #[derive(Debug)]
 struct Throttle {
     hasher: RandomState,
-    /// For each line, when its failures are paid off.
+    /// For each bucket, when its accumulated delay ends.
     lines: Box<[Mutex<Instant>]>,
 }
 
-/// The right to one attempt. The others of its line wait until it is dropped.
+/// A permit for one attempt. Other attempts in its bucket wait until it is dropped.
 struct Turn<'a>(MutexGuard<'a, Instant>);
 
 impl Throttle {
@@ -217,7 +216,7 @@ impl Throttle {
         Self { hasher: RandomState::new(), lines: (0..LINES).map(|_| Mutex::new(now)).collect() }
     }
 
-    /// Waits for the turn of an attempt from `source`, among those for the same user.
+    /// Waits until `source` may make an attempt for this user.
     async fn turn(&self, source: IpAddr, user: Option<&str>) -> Turn<'_> {
         let network = match source.to_canonical() {
             IpAddr::V4(address) => u128::from(address.to_bits()),
@@ -236,7 +235,7 @@ impl Throttle {
 }
 
 impl Turn<'_> {
-    /// Takes back this attempt's penalty, and no other: a login of one's own buys no guesses.
+    /// Refunds only this attempt's penalty, so a valid login buys no extra guesses.
     fn succeeded(mut self) {
         *self.0 -= PENALTY;
     }

@@ -10,15 +10,16 @@ use sha2::{Digest, Sha256};
 use steadfast_raft::command::access::SecretHash;
 use tokio::sync::Semaphore;
 
-/// What Argon2id takes for a password. Stored hashes depend on both: other values are another format.
+/// Argon2id cost parameters. Stored hashes depend on both, so changing them changes the format.
 const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
-/// Passwords that are hashed at once: strangers get no more of a node's memory and cores.
+/// Maximum concurrent password hashes, which bounds the memory and CPU that unauthenticated clients
+/// can use.
 const HASHES_AT_ONCE: usize = 1;
-/// Most right passwords whose hashes are remembered.
+/// Maximum cached hashes of correct passwords.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// Hashes passwords, and remembers the hashes of right ones, for clients that connect for each request.
+/// Hashes passwords and caches the correct ones, for clients that connect per request.
 #[derive(Debug)]
 pub(super) struct Passwords {
     hashing: Arc<Semaphore>,
@@ -30,12 +31,12 @@ impl Passwords {
         Self { hashing: Arc::new(Semaphore::new(HASHES_AT_ONCE)), remembered: Mutex::default() }
     }
 
-    /// Hashes a password, off the thread that serves.
+    /// Hashes a password on a blocking thread.
     pub(super) async fn hash(&self, salt: [u8; 16], password: &[u8]) -> SecretHash {
         let permit = Arc::clone(&self.hashing).acquire_owned().await.expect("it is never closed");
         let password = password.to_vec();
         let hashing = tokio::task::spawn_blocking(move || {
-            // Held to the end, also where the client has gone.
+            // Held until the hash is done, even if the client disconnects.
             let _permit = permit;
             let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("they are in bounds");
             let mut hash = [0; 32];
@@ -47,7 +48,7 @@ impl Passwords {
         hashing.await.expect("hashing does not panic")
     }
 
-    /// Returns the hash of a password that was right before.
+    /// Returns the cached hash of a correct password.
     pub(super) fn recall(&self, salt: [u8; 16], password: &[u8]) -> Option<SecretHash> {
         self.remembered().get(&hash_token(&[&salt, password].concat())).copied()
     }
@@ -65,7 +66,7 @@ impl Passwords {
     }
 }
 
-/// Returns a new token: 256 random bits, behind a mark by which scanners find one that has leaked.
+/// Returns a new token: 256 random bits, with a prefix that secret scanners can detect.
 pub(crate) fn new_token() -> String {
     format!("sft_{}", URL_SAFE_NO_PAD.encode(random::<32>()))
 }
@@ -75,7 +76,7 @@ pub(crate) fn hash_token(token: &[u8]) -> SecretHash {
     SecretHash(Sha256::digest(token).into())
 }
 
-/// Returns bytes that nobody can predict.
+/// Returns cryptographically random bytes.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the system gave randomness when the node started");

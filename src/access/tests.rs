@@ -1,4 +1,4 @@
-//! A simulated node with users, for the tests of both protocols; and logins.
+//! Login tests, and a simulated node with users that both protocols' tests share.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ pub(crate) fn check_table(heading: &str, seen: Vec<(String, String, [bool; 5])>)
     assert!(text.contains(&format!("{table}\n")), "docs/permissions.md is old: {hint}");
 }
 
-/// That each is refused without the token is shown by the transport's own tests.
+/// The transport's own tests show that each is rejected without the token.
 #[test]
 fn messages_between_nodes_are_listed_as_declared() {
     let kinds = steadfast_raft::transport::frame::Kind::ALL;
@@ -161,7 +161,7 @@ fn changes_at_the_same_time_are_all_kept() {
     });
 }
 
-/// Stored passwords must open in every release. The hash is that of the reference implementation.
+/// Stored passwords must verify in every release. The hash comes from the reference implementation.
 #[tokio::test]
 async fn passwords_keep_their_hash() {
     let hash = Passwords::new().hash(*b"0123456789abcdef", b"password").await;

@@ -1,4 +1,4 @@
-//! The checks: what a value can be, and what the values can be beside each other.
+//! Validation of settings, individually and in combination.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
@@ -17,21 +17,21 @@ use super::{
 
 /// Shortest time between heartbeats.
 const HEARTBEAT_MS_MIN: u64 = 10;
-/// Longest time without a leader: a cluster that waits longer is down for its clients.
+/// Maximum election timeout: any longer looks like an outage to clients.
 const ELECTION_MS_MAX: u64 = 60_000;
 /// Fewest segments: the one being written, the one before it, and the reserved one.
 const SEGMENTS_MIN: u64 = 3;
-/// Most segments.
+/// Maximum segments.
 const SEGMENTS_MAX: u64 = 4_096;
-/// The part of the memory limit that log entries take at most when nobody says: one in so many.
+/// By default log entries take at most 1/N of the memory limit.
 const LOG_MEMORY_PART: u64 = 8;
 /// Lowest memory limit that can be set.
 const LIMIT_BYTES_MIN: u64 = 256 << 20;
-/// Least room for keys and values.
+/// Minimum memory for keys and values.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
-/// Most threads. Each takes a few of the files that a node keeps for itself.
+/// Maximum threads. Each uses a few of the node's reserved file descriptors.
 const THREADS_MAX: usize = 64;
-/// Most threads when nobody says: all share one log, and one connection to each peer.
+/// Maximum default thread count: all threads share one log and one connection per peer.
 const THREADS_DEFAULT_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not 0");
 
 impl Layer {
@@ -178,7 +178,7 @@ impl Layer {
     }
 }
 
-/// Returns how many threads there are to be. The cores that count are those that a container's quota leaves.
+/// Returns the thread count. The default respects a container's CPU quota.
 fn threads(set: Option<Number>) -> Result<NonZeroUsize, ConfigError> {
     let Some(Number(count)) = set else {
         let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
@@ -210,8 +210,8 @@ fn at_most(key: &'static str, value: u64, max: u64, why: &str) -> Result<(), Con
 
 /// Reads an address to listen at.
 ///
-/// Without a token whoever reaches a port may read and write everything; so other machines reach it
-/// only if there is one, or the operator says that this is meant: it is `open` then.
+/// Without a token anyone who reaches a port has full access, so a non-loopback address requires a
+/// token or the operator's explicit consent (`open`).
 fn listen(
     key: &'static str,
     set: Option<&str>,
@@ -273,7 +273,7 @@ fn zone(name: String) -> Result<String, ConfigError> {
     Err(ConfigError::Refused { key: "zone", value: name, allowed })
 }
 
-/// Reads the addresses to ask for the other nodes.
+/// Parses the seed addresses.
 fn seeds(texts: &[String]) -> Result<Vec<Address>, ConfigError> {
     let texts: Vec<&str> =
         texts.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).collect();
@@ -293,7 +293,7 @@ fn seeds(texts: &[String]) -> Result<Vec<Address>, ConfigError> {
     texts.into_iter().map(address).collect()
 }
 
-/// Reads the address that others are told, by default the one listened at.
+/// Parses the advertised address, by default the listen address.
 fn advertise(
     key: &'static str,
     set: Option<&str>,
@@ -312,7 +312,7 @@ fn advertise(
     Ok(Address(text))
 }
 
-/// Checks that a text is a host and a port. Returns the address of the host, where it is no name.
+/// Validates `host:port`. Returns the IP address unless the host is a name.
 fn host(text: &str) -> Result<Option<IpAddr>, &'static str> {
     let shape = "it must be HOST:PORT, such as db1.example:7401";
     let (host, port) = text.rsplit_once(':').ok_or(shape)?;

@@ -1,10 +1,10 @@
-//! The settings by name: what documents say of them, and what a misspelt one was meant to be.
+//! The table of settings: their documentation, and suggestions for misspelt names.
 
 use std::ffi::OsString;
 
 use super::layer::{CONFIG_ENV, OTHERS, PREFIX};
 
-/// Most typing errors that are taken for such.
+/// Maximum edit distance for a suggestion.
 const TYPOS_MAX: usize = 2;
 
 /// A setting, as it is documented.
@@ -165,7 +165,7 @@ pub(crate) const KEYS: &[Key] = &[
     ),
 ];
 
-/// Returns the hint to add to a refusal of a key that is not known, or nothing.
+/// Returns the hint for an unknown key, or nothing.
 pub(super) fn hint(message: &str) -> String {
     let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
     let meant = unknown.and_then(|unknown| nearest(unknown, KEYS.iter().map(|key| key.name)));
@@ -178,11 +178,11 @@ pub(super) fn key_of(variable: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name.to_uppercase() == name)
 }
 
-/// Returns what there is to say of variables with our prefix that nobody reads: where a node starts, of
-/// all, else of those that look like one that somebody reads.
+/// Returns warnings about unknown variables with our prefix: all of them when a node starts,
+/// otherwise only those that resemble a known one.
 ///
-/// Kubernetes gives the pods of a service called steadfast variables of its own, such as
-/// `STEADFAST_SERVICE_HOST` and `STEADFAST_PORT_7301_TCP`. Nobody meant those for us.
+/// Kubernetes injects variables such as `STEADFAST_SERVICE_HOST` and `STEADFAST_PORT_7301_TCP` for
+/// a service called steadfast. Those are ignored.
 pub(crate) fn unknown(
     environment: impl Iterator<Item = (OsString, OsString)>,
     is_node: bool,
@@ -205,8 +205,7 @@ pub(crate) fn unknown(
         .collect()
 }
 
-/// Returns what a word was meant to be: it is written as a flag is, has few typing errors, or lacks the
-/// end, as a guess does.
+/// Returns the likely intended name for a word in flag spelling, with typos, or truncated.
 fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.replace('-', "_");
     let distance = |other: &str| match other.strip_prefix(&word) {

@@ -21,7 +21,7 @@ pub(super) const OTHERS: [&str; 5] = [
     steadfast_raft::mutant::ENV,
 ];
 
-/// What `--help` says first.
+/// The long help text.
 pub(crate) const HELP: &str = "\
 Runs a node: the same command for the first start and each later one.
 
@@ -178,8 +178,8 @@ impl Layer {
         })
     }
 
-    /// Reads our variables, each by itself, so that an error names its variable. One that is empty says
-    /// nothing. Returns the settings file too, if they name one.
+    /// Reads our variables one by one, so that an error names its variable. Empty ones count as
+    /// unset. Also returns the settings file, if one is named.
     pub(super) fn from_environment(
         environment: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<(Self, Option<PathBuf>), ConfigError> {
@@ -204,7 +204,7 @@ impl Layer {
         Ok((layer, config))
     }
 
-    /// Returns what this source says, and where it says nothing, what `below` does.
+    /// Merges two sources, preferring this one over `below`.
     pub(super) fn over(self, below: Self) -> Self {
         Self {
             data: self.data.or(below.data),
@@ -237,7 +237,7 @@ impl Layer {
     }
 }
 
-/// Reads a list that a file has as such and a variable as text, between commas.
+/// Parses a list: an array in the file, comma-separated in a variable.
 fn list_or_text<'de, D: serde::Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Vec<String>>, D::Error> {
@@ -253,7 +253,7 @@ fn list_or_text<'de, D: serde::Deserializer<'de>>(
     }))
 }
 
-/// Reads a truth value that a file has as such and a variable as text, in any of the usual words.
+/// Parses a boolean: native in the file, any usual spelling in a variable.
 fn bool_or_text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<bool>, D::Error> {
     let value = toml::Value::deserialize(from)?;
     let word = value.as_str().map_or_else(|| value.to_string(), str::to_lowercase);

@@ -1,15 +1,15 @@
-//! The settings of a node: one struct, read once and checked once.
+//! A node's settings: one struct, read and validated once.
 //!
 //! ```text
 //!   flags  >  environment (STEADFAST_...)  >  file (--config)  >  defaults
 //! ```
 //!
 //! All three sources fill the same [`Layer`], so a setting has one name and one meaning:
-//! `--memory-max 512MiB`, `STEADFAST_MEMORY_MAX=512MiB`, `memory_max = "512MiB"`. A flag or a key of
-//! the file that is not known is refused: a misspelt bound must not be a missing bound. A variable is
-//! named in a warning, for images and scripts set some that are not meant for us.
+//! `--memory-max 512MiB`, `STEADFAST_MEMORY_MAX=512MiB`, `memory_max = "512MiB"`. An unknown flag
+//! or file key is an error, so a typo cannot silently drop a limit. An unknown variable only warns,
+//! because images and scripts set some that are not meant for us.
 //!
-//! Settings that are numbers: in a file as numbers or as text, elsewhere as text.
+//! Numeric settings are numbers or strings in the file, and strings elsewhere.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -35,9 +35,9 @@ pub(crate) use layer::{Flags, HELP, Layer};
 const HTTP_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7301);
 /// Where peers are served, by default.
 const PEER_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7401);
-/// Where Redis clients are served by nodes that say so.
+/// The conventional address for Redis clients.
 const REDIS_USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7501);
-/// Where it usually listens for those that route themselves.
+/// The conventional address for Redis Cluster clients.
 const REDIS_CLUSTER_USUAL: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7601);
 
@@ -52,17 +52,17 @@ pub(crate) struct Config {
     pub(crate) peer: SocketAddr,
     /// Where to listen for Redis clients, if anywhere.
     pub(crate) redis: Option<SocketAddr>,
-    /// Where to listen for those that route themselves, if anywhere.
+    /// Where to listen for Redis Cluster clients, if anywhere.
     pub(crate) redis_cluster: Option<SocketAddr>,
     /// Where clients reach this node.
     pub(crate) http_advertise: Address,
     /// Where peers reach this node.
     pub(crate) peer_advertise: Address,
-    /// Where to ask for the other nodes when they are not where they were.
+    /// Seed addresses, for finding nodes that have moved.
     pub(crate) seeds: Vec<Address>,
-    /// What fails together with this node: the name of a zone, or empty for none. `None`: as before.
+    /// The node's failure domain, or empty for none. `None`: unchanged.
     pub(crate) zone: Option<String>,
-    /// What clients and the other nodes must know.
+    /// The cluster token, required of clients and peers.
     pub(crate) token: Token,
     /// Where the audit log goes, if not to standard error.
     pub(crate) audit_log: Option<PathBuf>,
@@ -82,9 +82,9 @@ pub(crate) struct TlsSettings {
     pub(crate) cert: PathBuf,
     pub(crate) key: PathBuf,
     pub(crate) ca: PathBuf,
-    /// Whether clients must show a certificate, too.
+    /// Whether clients must present a certificate.
     pub(crate) client_certs: bool,
-    /// Whether those who speak none are served, too.
+    /// Whether plaintext connections are also accepted.
     pub(crate) optional: bool,
 }
 
@@ -96,10 +96,10 @@ pub(crate) enum ConfigError {
     Unreadable {
         /// Which file.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         why: std::io::Error,
     },
-    /// A source is not in order: a syntax, a key or a type.
+    /// A source has bad syntax, an unknown key or a wrong type.
     #[error("{origin}: {why}")]
     Malformed {
         /// Which source.
@@ -131,7 +131,7 @@ pub(crate) enum ConfigError {
 impl Config {
     /// Puts the settings together and checks them.
     ///
-    /// `environment` holds the variables of the process, `container_bytes` the memory that it may take.
+    /// `environment` holds the process's variables, `container_bytes` its cgroup memory limit.
     pub(crate) fn load(
         flags: Flags,
         environment: impl Iterator<Item = (OsString, OsString)>,
@@ -145,7 +145,7 @@ impl Config {
         flags.layer.over(from_environment).over(from_file).check(container_bytes)
     }
 
-    /// Returns how clients are told to reach this node. As long as TLS is optional, some may not know its CA.
+    /// Returns the URL scheme advertised to clients. While TLS is optional, some may not trust the CA yet.
     pub(crate) fn scheme(&self) -> &'static str {
         if self.tls.as_ref().is_some_and(|tls| !tls.optional) { "https" } else { "http" }
     }
@@ -254,7 +254,7 @@ mod tests {
         load_in(None, file, environment, flags)
     }
 
-    /// The same where the process may take so much memory.
+    /// The same, with a cgroup memory limit.
     fn load_in(
         container_bytes: Option<u64>,
         file: &str,

@@ -1,4 +1,4 @@
-//! A cluster on this machine, in the foreground, for trying things out: `steadfast dev` (D12).
+//! `steadfast dev`: a local cluster in the foreground, for experiments (D12).
 //!
 //! ```text
 //!   the terminal -- dev --+-- start --data .../n1 --parent PID
@@ -7,20 +7,19 @@
 //!                         +-- dev-scratch                         holds the temporary directory
 //! ```
 //!
-//! However dev ends (a key, a signal, an error, a panic, `kill -9`):
-//! - no node outlives it: the system kills them with it (`--parent`), stopped ones too;
-//! - the temporary directory goes: it belongs to a process that waits for dev's end;
-//! - the terminal is as it was, unless dev was killed with `kill -9`.
+//! However dev exits (a key, a signal, an error, a panic, `kill -9`):
+//! - no node outlives it: the kernel kills them (`--parent`), even stopped ones;
+//! - the temporary directory is removed, by a child process that waits for dev to exit;
+//! - the terminal is restored, except after `kill -9`.
 //!
-//! All of them are in process groups of their own, so Ctrl-C reaches dev alone, which decides.
+//! Each child has its own process group, so Ctrl-C reaches only dev.
 //!
 //! ```text
-//!   place      the directory: temporary, or kept with the shape of its cluster
-//!   scratch    who makes a temporary directory, and removes it
-//!   process    one node: started, signalled, reaped; its last words
-//!   raise      ports, processes, founding, healthy
-//!   session    keys, signals and deaths, until the end
-//!   terminal   single keys, and the terminal's mode
+//!   place      the data directory: temporary or persistent
+//!   process    one node's child process
+//!   startup    ports, processes, bootstrap, health
+//!   session    the interactive loop
+//!   terminal   single key presses, and the terminal's mode
 //! ```
 
 use std::io::Write;
@@ -41,7 +40,7 @@ mod terminal;
 pub(crate) use place::PlaceError;
 pub(crate) use place::serve as serve_scratch;
 
-/// What `--help` says first.
+/// The long help text.
 pub(crate) const HELP: &str = "\
 Runs a whole cluster on this machine, in the foreground, to try things out.
 
@@ -86,7 +85,7 @@ pub(crate) struct Flags {
     tls: bool,
 }
 
-/// What it takes to get in: for clients, and for nodes among themselves.
+/// Credentials for clients and for peers.
 #[derive(Clone, Debug)]
 struct Access {
     token_file: Option<PathBuf>,
@@ -113,10 +112,9 @@ pub(crate) fn run(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
 async fn live(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     let mut signals = Signals::new()?;
     let program = std::env::current_exe().context("this program does not know where it is")?;
-    // The order matters: what is declared first is dropped last, so the nodes die before their
-    // directory goes.
+    // Locals drop in reverse order, so the nodes die before their directory is removed.
     let (place, shape) = place::prepare(flags, &program)?;
-    // Whoever pastes what is printed may be in another directory.
+    // The printed commands may be pasted in another directory.
     let token_file = client.token_file.as_deref().map(std::path::absolute).transpose()?;
     let certificates = flags.tls.then(|| LocalCertificates::make(&place.path().join("certs")));
     let access = &Access { token_file, certificates: certificates.transpose()? };
@@ -137,13 +135,13 @@ async fn live(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tells the person something, if someone listens.
+/// Prints a line, ignoring a closed output.
 fn say(text: &str) {
     let mut stdout = std::io::stdout().lock();
     drop(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
 }
 
-/// Returns what the person typed to start this program.
+/// Returns the name that this program was invoked by.
 fn typed_program() -> String {
     std::env::args().next().unwrap_or_else(|| "steadfast".to_owned())
 }

@@ -1,9 +1,7 @@
-//! Where the cluster's data is, and what cluster that is.
+//! The dev cluster's data directory: persistent or temporary.
 //!
-//! A temporary directory that goes whatever becomes of its user.
-//!
-//! A process of its own makes the directory, says where, and removes it when its standard input
-//! closes. The system closes that when dev ends, however it ends. It removes only what it made.
+//! A child process creates the temporary directory, prints its path, and removes it when its
+//! standard input closes, which happens however dev exits. It removes only what it created.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -21,10 +19,10 @@ use steadfast_cli::client::curl::quoted;
 
 use super::{Access, Flags, typed_program};
 
-/// The file in a kept directory that says what cluster is in it.
+/// The file in a persistent directory that describes its cluster.
 const SHAPE_FILE: &str = "dev.toml";
 
-/// What a cluster of dev is made of. It is settled when the cluster is founded.
+/// The dev cluster's topology, fixed at bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Shape {
@@ -36,9 +34,9 @@ pub(super) struct Shape {
 /// A directory for the data of all nodes.
 #[derive(Debug)]
 pub(super) enum Place {
-    /// It stays.
+    /// A persistent directory.
     Kept(PathBuf),
-    /// It goes.
+    /// A temporary directory.
     Scratch(Scratch),
 }
 
@@ -85,7 +83,7 @@ impl Place {
         matches!(self, Self::Kept(_))
     }
 
-    /// Returns the command that goes on with the cluster.
+    /// Returns the command that restarts this cluster.
     pub(super) fn again(&self, access: &Access) -> String {
         let word = |path: &Path| quoted(&path.display().to_string());
         let token =
@@ -120,7 +118,7 @@ pub(super) fn prepare(flags: &Flags, program: &Path) -> anyhow::Result<(Place, S
                 return Err(PlaceError::Foreign { path }.into());
             }
             let text = toml::to_string(&asked).context("three numbers become TOML")?;
-            // Under another name first: a file cut short would be taken for damage later.
+            // Write and rename: a truncated file would later look corrupt.
             let fresh = path.join("dev.toml.new");
             fs::write(&fresh, text).with_context(unusable)?;
             fs::rename(&fresh, path.join(SHAPE_FILE)).with_context(unusable)?;
@@ -131,7 +129,7 @@ pub(super) fn prepare(flags: &Flags, program: &Path) -> anyhow::Result<(Place, S
     Ok((Place::Kept(path), shape))
 }
 
-/// Refuses flags that contradict the cluster that is there.
+/// Rejects flags that contradict the cluster that is there.
 fn check_same(path: &Path, flags: &Flags, there: Shape) -> Result<(), PlaceError> {
     let pairs = [
         ("nodes", flags.nodes.map(u32::from), u32::from(there.nodes)),
@@ -146,8 +144,7 @@ fn check_same(path: &Path, flags: &Flags, there: Shape) -> Result<(), PlaceError
     Ok(())
 }
 
-/// How often to try to remove it, and how long to wait in between: nodes that were just killed
-/// may still end a write.
+/// Removal attempts and the pause between them: just-killed nodes may still finish a write.
 const ATTEMPTS: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -201,7 +198,7 @@ pub(crate) fn serve() -> anyhow::Result<()> {
     let mut said = io::stdout().lock();
     let told = said.write_all(path.as_os_str().as_bytes()).and_then(|()| said.write_all(b"\n"));
     if told.and_then(|()| said.flush()).is_ok() {
-        // Nothing is ever sent; whatever this returns, the other end is gone.
+        // Nothing is ever sent, so any result means that the parent is gone.
         drop(io::stdin().lock().read_to_end(&mut Vec::new()));
     }
     remove(&path)

@@ -1,4 +1,4 @@
-//! One node: a process of this program, its ports, its files and its last words.
+//! One dev node: its child process, ports, files and log.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -12,12 +12,12 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 use super::Access;
 use crate::certs::LocalCertificates;
 
-/// Segments of the log are filled with zeros when they are made: two of them for each node, on one
-/// disk, are what a first start waits for. Small ones take a quarter of the time.
+/// Log segments are zero-filled on creation, which dominates the first start. Small ones take a
+/// quarter of the time.
 const SEGMENT_ENV: (&str, &str) = ("STEADFAST_SEGMENT_BYTES", "16MiB");
 /// The nodes share the cores of one machine, with each other and with their clients.
 const THREADS_ENV: (&str, &str) = ("STEADFAST_THREADS", "1");
-/// How much of a log file is shown: so many lines, from so many bytes.
+/// Limits on the log tail that is shown, in lines and bytes.
 const LAST_LINES: usize = 8;
 const LAST_BYTES: u64 = 4_096;
 
@@ -40,7 +40,7 @@ pub(super) struct Node {
 #[derive(Debug)]
 enum State {
     Runs(Child),
-    /// Stopped in its tracks: it holds its connections and answers nothing.
+    /// Paused by SIGSTOP: it keeps its connections but does not respond.
     Frozen(Child),
     /// It does not run, for this reason.
     Down(String),
@@ -76,7 +76,7 @@ impl Node {
         format!("{scheme}://{}", self.http)
     }
 
-    /// Returns those of its ports that someone else has, each with what it needs it for.
+    /// Returns its ports that are already in use, each with its purpose.
     pub(super) fn ports_taken(&self) -> Vec<(u16, &'static str)> {
         let ports = [
             (self.http, "clients"),
@@ -135,7 +135,7 @@ impl Node {
         }
     }
 
-    /// Returns how it is, in a few words.
+    /// Returns a short description of its state.
     pub(super) fn state(&self) -> &str {
         match &self.state {
             State::Runs(_) => "runs",
@@ -157,7 +157,7 @@ impl Node {
         }
     }
 
-    /// Stops it in its tracks, or lets it go on.
+    /// Pauses or resumes it.
     pub(super) fn toggle_frozen(&mut self) {
         let down = State::Down(String::new());
         self.state = match std::mem::replace(&mut self.state, down) {
@@ -173,7 +173,7 @@ impl Node {
         };
     }
 
-    /// Asks it to end in order.
+    /// Asks it to shut down gracefully.
     pub(super) fn terminate(&mut self) {
         if self.is_frozen() {
             self.toggle_frozen();
@@ -183,7 +183,7 @@ impl Node {
         }
     }
 
-    /// Notices that it has ended by itself, and returns how.
+    /// Returns its exit status if it has exited by itself.
     pub(super) fn reap(&mut self) -> Option<String> {
         let (State::Runs(child) | State::Frozen(child)) = &mut self.state else { return None };
         let ended = child.try_wait().ok().flatten()?.to_string();
@@ -215,7 +215,7 @@ impl Drop for Node {
     }
 }
 
-/// Signals a child that was not waited for yet, so it cannot be anyone else.
+/// Signals a child that is not reaped yet, so its pid cannot have been reused.
 fn signal(child: &Child, signal: Signal) {
     if let Err(error) = kill_process(Pid::from_child(child), signal) {
         tracing::warn!(%error, pid = child.id(), "a node could not be signalled");

@@ -1,4 +1,4 @@
-//! The time between healthy and the end: keys, signals, deaths.
+//! The interactive loop of a running dev cluster: key presses, signals and node exits.
 
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ keys: k  kill -9 the node that leads most shards    r  restart what is down
       p  stop a node as a broken network would,     s  status
          or let it go on                            q  quit    ?  this
       a digit before k, r or p chooses the node: 2k";
-/// How often to look whether the cluster has recovered.
+/// How often to poll for recovery.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long it may take to recover before that is remarkable.
+/// How long recovery may take before that is reported.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);
-/// How long nodes have to end in order: a little more than they take at most.
+/// How long nodes get to shut down: slightly more than their own timeout.
 const STOP_MAX: Duration = Duration::from_secs(8);
 
 /// What a key asks for.
@@ -37,13 +37,13 @@ enum UserCommand {
     Help,
 }
 
-/// Reads keys: a wish, with or without a node's number before it.
+/// Parses key presses: a command, optionally preceded by a node number.
 #[derive(Debug, Default)]
 struct Reader {
     node: Option<u16>,
 }
 
-/// What the cluster is watched for after something was done to it.
+/// The recovery that is awaited after a fault.
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     since: Instant,
@@ -51,7 +51,7 @@ struct Watch {
 }
 
 impl Reader {
-    /// Returns what a key asks for, and of which node. `None`: nothing yet.
+    /// Returns a key's command and target node. `None`: incomplete so far.
     fn read(&mut self, key: u8) -> Option<(UserCommand, Option<u16>)> {
         let wish = match key {
             b'k' | b'K' => UserCommand::Kill,
@@ -73,7 +73,7 @@ impl Reader {
     }
 }
 
-/// Lives with the cluster until someone wants an end.
+/// Runs the interactive loop until asked to quit.
 pub(super) async fn run(nodes: &mut Nodes, signals: &mut Signals, no_color: bool) {
     let mut keys = Keys::take();
     match &keys {
@@ -106,7 +106,7 @@ pub(super) async fn run(nodes: &mut Nodes, signals: &mut Signals, no_color: bool
     }
 }
 
-/// Waits for a key; for ever where there is no terminal.
+/// Waits for a key; forever where there is no terminal.
 async fn next_key(keys: &mut Option<Keys>) -> u8 {
     if let Some(taken) = keys {
         if let Some(key) = taken.next().await {
@@ -118,7 +118,7 @@ async fn next_key(keys: &mut Option<Keys>) -> u8 {
     std::future::pending().await
 }
 
-/// Does what a key asked for. Returns what to watch for after it.
+/// Executes a command. Returns the recovery to wait for.
 async fn obey(
     nodes: &mut Nodes,
     wish: UserCommand,
@@ -155,8 +155,8 @@ async fn obey(
     }
 }
 
-/// Does something bad to a node: the chosen one, or the one that leads most. Returns its id if
-/// shards lost their leader by it.
+/// Kills or pauses the chosen node, or the one that leads the most shards. Returns its id if shards
+/// lost their leader.
 async fn disturb(
     nodes: &mut Nodes,
     chosen: Option<u16>,
@@ -200,7 +200,7 @@ fn restart(nodes: &mut Nodes, chosen: Option<u16>) -> Option<Watch> {
     Some(Watch { since: Instant::now(), goal: Goal::Healthy })
 }
 
-/// Prints how the cluster is, and each node that was harmed.
+/// Prints the cluster's status and each node that is down or paused.
 async fn status(nodes: &Nodes, no_color: bool) {
     let report = nodes.report().await;
     let mut text = Vec::new();
@@ -213,7 +213,7 @@ async fn status(nodes: &Nodes, no_color: bool) {
     }
 }
 
-/// Looks whether the cluster has recovered, and says so. Returns what else to watch for.
+/// Polls for recovery and reports it. Returns what is still awaited.
 async fn look(nodes: &Nodes, watch: Option<Watch>) -> Option<Watch> {
     let Watch { since, goal } = watch?;
     let report = nodes.report().await;
@@ -226,7 +226,7 @@ async fn look(nodes: &Nodes, watch: Option<Watch>) -> Option<Watch> {
         say(&format!("{what}, after {} ms", took.as_millis()));
         return None;
     }
-    // A node that is still down or frozen is no surprise: only what others miss of it is.
+    // A node that is still down or paused is expected; only its effect on the others is news.
     let harmed = nodes.each.iter().any(|node| !node.answers());
     if goal == Goal::Healthy && harmed && report.meets(Goal::Leader) {
         say(&format!("every shard has a leader; not all nodes are up ({} ms)", took.as_millis()));
@@ -240,7 +240,7 @@ async fn look(nodes: &Nodes, watch: Option<Watch>) -> Option<Watch> {
     watch
 }
 
-/// Ends the nodes in order, and leaves those that take too long to be killed.
+/// Shuts the nodes down gracefully; stragglers are killed on drop.
 pub(super) async fn stop(nodes: &mut Nodes, signals: &mut Signals) {
     nodes.each.iter_mut().for_each(Node::terminate);
     let deadline = Instant::now() + STOP_MAX;

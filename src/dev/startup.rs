@@ -1,4 +1,4 @@
-//! From nothing to a healthy cluster.
+//! Starts the nodes, bootstraps the cluster and waits until it is healthy.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +22,7 @@ use super::{Access, typed_program};
 
 /// How long until the cluster must be healthy.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Time between two looks at it.
+/// Polling interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All nodes, and how to ask them.
@@ -41,13 +41,13 @@ pub(super) struct StartedCluster {
 }
 
 impl Nodes {
-    /// Asks the nodes that can answer for what they know.
+    /// Collects a report from the running nodes.
     pub(super) async fn report(&self) -> Report {
         let endpoints = self.each.iter().filter(|node| node.answers()).map(Node::endpoint);
         Report::of(ask(&self.client, &endpoints.collect::<BTreeSet<_>>()).await)
     }
 
-    /// Notices which nodes have ended by themselves, and returns what there is to say about that.
+    /// Reaps nodes that exited by themselves and returns messages about them.
     pub(super) fn reap(&mut self) -> Option<String> {
         let ended = |node: &mut Node| {
             let how = node.reap()?;
@@ -94,7 +94,7 @@ pub(super) fn nodes(
     Ok(Nodes { client, each })
 }
 
-/// Starts all nodes, founds their cluster, and waits until it is healthy.
+/// Starts all nodes, bootstraps the cluster, and waits until it is healthy.
 pub(super) async fn raise(nodes: &mut Nodes, shape: Shape) -> anyhow::Result<StartedCluster> {
     let started = Instant::now();
     for node in &mut nodes.each {
@@ -106,14 +106,14 @@ pub(super) async fn raise(nodes: &mut Nodes, shape: Shape) -> anyhow::Result<Sta
     let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
     let founded = found(nodes, &request, deadline).await.context("the cluster is not founded")?;
     let report = until(nodes, deadline, "the cluster is healthy", |it| {
-        // Beside those that hold keys there is the meta shard.
+        // The data shards plus the meta shard.
         it.meets(Goal::Healthy) && it.shards.len() == 1 + shape.shards as usize
     })
     .await?;
     Ok(StartedCluster { report, took: started.elapsed(), founded })
 }
 
-/// Founds the cluster. Returns whether it was not there before.
+/// Bootstraps the cluster. Returns whether it is new.
 async fn found(
     nodes: &mut Nodes,
     request: &InitRequest,
@@ -121,7 +121,7 @@ async fn found(
 ) -> Result<bool, ClientError> {
     loop {
         match nodes.client.init(request).await {
-            // All nodes have answered before, so the machine has much else to do.
+            // All nodes responded earlier, so the machine is just overloaded.
             Err(error)
                 if error.exit() == Exit::Unavailable
                     && nodes.reap().is_none()
@@ -134,7 +134,7 @@ async fn found(
     }
 }
 
-/// Waits until the nodes say so.
+/// Waits until the cluster reaches the goal.
 async fn until(
     nodes: &mut Nodes,
     deadline: Instant,

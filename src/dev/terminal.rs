@@ -1,8 +1,8 @@
-//! Single keys from a terminal, and the terminal's mode.
+//! Reads single key presses from the terminal.
 //!
-//! Only two things change: keys come without Enter, and are not shown. Ctrl-C is still a signal,
-//! and what is printed is printed as ever. Reads never wait (VMIN = VTIME = 0), so the terminal
-//! itself need not become non-blocking, which others who share it would notice.
+//! Only line buffering and echo are turned off: Ctrl-C still signals and output is unaffected.
+//! Reads never block (VMIN = VTIME = 0), so the terminal need not be set non-blocking, which would
+//! affect other processes that share it.
 
 use std::io::{self, IsTerminal, Stdin};
 
@@ -24,8 +24,8 @@ impl Keys {
     /// Takes the terminal at standard input. `None`: there is none, or it is not ours.
     pub(super) fn take() -> Option<Self> {
         let stdin = io::stdin();
-        // In the background, as after `dev &`, the terminal belongs to the shell. On a terminal
-        // that controls nobody there is no background.
+        // In the background, as after `dev &`, the terminal belongs to the shell. A terminal that
+        // is not a controlling one has no background.
         let ours = tcgetpgrp(&stdin).is_ok_and(|group| group == getpgrp());
         let uncontrolled = tcgetpgrp(&stdin).is_err();
         if !stdin.is_terminal() || !(ours || uncontrolled) {

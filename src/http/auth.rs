@@ -1,5 +1,5 @@
-//! Who may ask: logins by token or password, routes for administrators, TLS, and pages of other sites, which
-//! browsers let send requests in their visitors' name.
+//! Access control for HTTP: token and password logins, admin routes, required TLS, and protection
+//! against cross-site request forgery.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -24,7 +24,7 @@ use crate::access::audit::Actor;
 use crate::access::{self, DEFAULT_USER, Login, LoginError};
 use crate::tls::Tls;
 
-/// The header that last logged in on a connection, so that it is checked once. A proxy may send another each time.
+/// Caches the connection's last credentials, so they are checked once. A proxy may change them per request.
 #[derive(Default)]
 pub(super) struct LastLogin(Mutex<Option<(Vec<u8>, Arc<Login>)>>);
 
@@ -44,7 +44,7 @@ impl LastLogin {
 #[derive(Clone)]
 struct AuditDetail(String);
 
-/// Finds out who asks. `None`: nobody needs to say.
+/// Authenticates a request. `None`: no login is required.
 pub(super) async fn log_in(
     app: &App,
     asker: &Asker,
@@ -111,7 +111,7 @@ fn unauthorized(detail: &str) -> Box<Problem> {
     refused(401, "unauthorized", "Not without a login", detail, hint)
 }
 
-/// Says in a 401 that passwords are taken, once there are users: some clients send theirs only then.
+/// Adds a Basic challenge to a 401 once users exist: some clients send passwords only when challenged.
 pub(super) fn offer_passwords(node: &Node, response: &mut Response) {
     if response.status() == StatusCode::UNAUTHORIZED
         && node.users().is_ok_and(|it| !it.users.is_empty())
@@ -121,7 +121,7 @@ pub(super) fn offer_passwords(node: &Node, response: &mut Response) {
     }
 }
 
-/// Answers a route that is for administrators, and notes changes in the audit log.
+/// Handles an admin route and records changes in the audit log.
 pub(super) async fn administer(
     app: &App,
     asker: &Asker,
@@ -139,7 +139,7 @@ pub(super) async fn administer(
         return route.answer(app, asker, request).await;
     }
     if login.actor.user.as_deref() != Some(DEFAULT_USER) {
-        // A client may hold its body back until it is no administrator any more.
+        // A client could delay its body until after it has lost admin rights.
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         let sent = std::mem::take(request.body_mut());
         *request.body_mut() = body::read(sent, limits::VALUE_BYTES_MAX, deadline).await?.into();
@@ -158,13 +158,13 @@ pub(super) async fn administer(
     handled
 }
 
-/// Has the audit log say what a change has set.
+/// Attaches the details of a change for the audit log.
 pub(super) fn audited(mut response: Response, detail: String) -> Response {
     response.extensions_mut().insert(AuditDetail(detail));
     response
 }
 
-/// Refuses a request without TLS where this node wants it: its client can be told, as long as it is listened to.
+/// Rejects a plaintext request if this node requires TLS, with an explanation that the client can read.
 pub(super) fn check_plain(tls: Option<&Tls>) -> Result<(), Box<Problem>> {
     if tls.is_none_or(Tls::takes_plain) {
         return Ok(());
@@ -176,14 +176,14 @@ pub(super) fn check_plain(tls: Option<&Tls>) -> Result<(), Box<Problem>> {
     Err(refused(400, "tls-required", "Not without TLS", detail, hint))
 }
 
-/// What a browser itself says of where a request comes from; no page can.
+/// Set by the browser; pages cannot forge it.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Refuses a change that a page of another site asks for.
+/// Rejects cross-site writes.
 pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
-    // Behind a proxy the page may have come by HTTPS, and the request under another name. Browsers say this
-    // only where the page came by HTTPS or from their own machine.
+    // Behind a proxy the page's scheme and host may differ from the request's. Browsers send this
+    // header only for HTTPS or localhost.
     if headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin") {
         return Ok(());
     }
@@ -253,7 +253,7 @@ mod tests {
         }
     }
 
-    /// Returns a query and a body by which a route does the most that it can with `app:k`.
+    /// Returns a query and body that exercise all of a route's permissions on `app:k`.
     fn example(route: &Route) -> (&'static str, &'static str) {
         match route.name {
             "put64" | "delete64" | "increment64" => ("?key64=YXBwOms", "{}"),

@@ -1,11 +1,11 @@
-//! Bodies of requests: counted while they are read, and read only until the deadline.
+//! Request bodies, read within a size limit and a deadline.
 //!
-//! A handler that refuses a request may leave its body where it is, and there it would stand before the
-//! next request. So handlers have bodies on loan, and what they leave is read and forgotten, if it is
-//! not too much; else the connection ends with the answer.
+//! A handler that rejects a request may leave its body unread, which would block the next request
+//! on the connection. So handlers only borrow the body: a small remainder is discarded, and a large
+//! one closes the connection after the response.
 //!
-//! Back-pressure for large bodies: one is read only once there is memory for it, which it keeps until its answer.
-//! Meanwhile its bytes stay with the client. Small requests never wait.
+//! Large bodies are subject to back-pressure: one is read only once memory is reserved for it,
+//! which it holds until its response. Small requests never wait.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,21 +31,21 @@ use crate::memory::{PERMIT_BYTES, Pool, REQUEST_BYTES_MAX};
 
 /// Longest body of a request that needs none.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
-/// Most bytes that are read of what a handler left: those of the largest value.
+/// Maximum unread remainder to discard: the size of the largest value.
 const REST_BYTES_MAX: u64 = 1 << 20;
-/// How long that may take. The client waits for its answer meanwhile.
+/// Timeout for discarding it, which delays the response.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A body on loan.
+/// A body lent to a handler.
 #[derive(Debug)]
 struct LentBody<B> {
-    /// Nothing once it has ended.
+    /// `None` once it has ended.
     body: Option<B>,
     is_begun: bool,
     desk: Arc<Mutex<Option<UnreadBody<B>>>>,
 }
 
-/// Where a connection's bodies come back.
+/// Receives a connection's unread bodies.
 #[derive(Debug)]
 pub(super) struct BodyReturn<B>(Arc<Mutex<Option<UnreadBody<B>>>>);
 
@@ -80,8 +80,8 @@ where
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin> UnreadBody<B> {
-    /// Reads it to its end, and returns whether it came there. A client that `waits` for a word before
-    /// it sends its body must not get it now.
+    /// Discards the rest and returns whether the end was reached. A client that `waits` for
+    /// `100 Continue` must not get one now.
     pub(super) async fn skip(mut self, waits: bool) -> bool {
         if (waits && !self.is_begun) || REST_BYTES_MAX < self.body.size_hint().lower() {
             return false;
@@ -137,8 +137,8 @@ impl<B> Drop for LentBody<B> {
     }
 }
 
-/// Refuses a body that is not said to be JSON: a browser's form could be one otherwise. `example`
-/// says what to send instead.
+/// Rejects a body not declared as JSON, which could be a cross-site form post. `example` shows what
+/// to send.
 pub(super) fn check_json(headers: &HeaderMap, example: &str) -> Result<(), Box<Problem>> {
     let media = media(headers);
     if media.eq_ignore_ascii_case("application/json") {
@@ -148,7 +148,7 @@ pub(super) fn check_json(headers: &HeaderMap, example: &str) -> Result<(), Box<P
     Err(refused(415, "not-json", "The body must be JSON", detail, example))
 }
 
-/// Returns what a body is said to be, without what is said of that.
+/// Returns the media type without its parameters.
 pub(super) fn media(headers: &HeaderMap) -> &str {
     let media = headers.get(CONTENT_TYPE).and_then(|media| media.to_str().ok()).unwrap_or("");
     media.split(';').next().unwrap_or("").trim()
@@ -159,14 +159,14 @@ pub(super) fn parse_json<T: DeserializeOwned>(
     body: &[u8],
     example: &str,
 ) -> Result<T, Box<Problem>> {
-    // Whoever derives a reader lets lists pass for objects.
+    // Derived deserializers also accept arrays for structs.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
         return Err(unreadable("the body is no JSON object", example));
     }
     parse(body, example)
 }
 
-/// Reads a body that is JSON of this shape. What is wrong with one that is not has its line and column.
+/// Parses a JSON body. Errors include line and column.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
     serde_json::from_slice(body).map_err(|error| unreadable(error.to_string(), example))
 }
@@ -198,8 +198,8 @@ fn check_nothing(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
     }
 }
 
-/// Refuses a body that is encoded, such as by gzip: that it is would not be stored with it, and its
-/// readers would get other bytes than were meant.
+/// Rejects an encoded body (such as gzip): the encoding would not be stored, so readers would get
+/// the wrong bytes.
 pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let is_plain = |coding: &[u8]| {
         let coding = coding.trim_ascii();
@@ -215,8 +215,8 @@ pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     Err(refused(415, ENCODED, "The body is encoded", detail, hint))
 }
 
-/// Refuses a body that says of itself that it is encoded or too long, before any of it is read. A client
-/// that waits for `100 Continue` never sends it.
+/// Rejects a body by its headers, as encoded or too long, so a client that waits for `100 Continue`
+/// never sends it.
 pub(super) fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), Box<Problem>> {
     check_encoding(headers)?;
     let Some(length) = headers.get(CONTENT_LENGTH) else { return Ok(()) };
@@ -245,7 +245,7 @@ pub(super) async fn read(
     }
 }
 
-/// Says that the rest of a body never came.
+/// The error for a truncated body.
 pub(super) fn incomplete(error: &dyn std::fmt::Display) -> Box<Problem> {
     refused(
         400,
@@ -256,7 +256,7 @@ pub(super) fn incomplete(error: &dyn std::fmt::Display) -> Box<Problem> {
     )
 }
 
-/// Says that a body came too slowly.
+/// The error for a body that timed out.
 pub(super) fn late() -> Box<Problem> {
     refused(
         408,
@@ -276,7 +276,7 @@ fn too_large(bytes_max: usize) -> Box<Problem> {
 /// Bytes of a body that are not counted.
 const SMALL_BYTES: u64 = 16 << 10;
 
-/// The memory of a body that may be large. Dropping it gives that back.
+/// The memory reserved for a large body, released on drop.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Upload(Arc<Mutex<Progress>>);
 
@@ -294,8 +294,8 @@ struct Metered {
 }
 
 impl Upload {
-    /// Has a body take its memory from `pool`, unless it is known to be small. One of unknown length counts as the
-    /// longest that its route may take.
+    /// Makes a body reserve memory from `pool`, unless it is known to be small. An unknown length
+    /// counts as the route's maximum.
     pub(super) fn meter(body: &mut Body, route: &str, pool: &Pool) -> Option<Self> {
         let bytes_max = match route {
             // It is read piece by piece, for as long as it takes.
@@ -324,7 +324,7 @@ impl Upload {
         Some(upload)
     }
 
-    /// Fails if the request ended while it waited for memory: then it was not the client that was slow.
+    /// Fails if the request timed out waiting for memory, so the client is not blamed.
     pub(super) fn finish(self) -> Result<(), Box<Problem>> {
         if !self.progress().is_waiting {
             return Ok(());
@@ -378,7 +378,7 @@ mod tests {
     use super::*;
     use crate::memory::Memory;
 
-    /// A body in chunks, which never says how long it is, and never ends if `endless`.
+    /// A chunked body of unknown length, infinite if `endless`.
     struct Chunks {
         left: Vec<Bytes>,
         endless: bool,

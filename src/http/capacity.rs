@@ -1,21 +1,20 @@
-//! Room for clients: for their connections, and for answers that they have not taken yet.
+//! Limits on client connections and on responses that clients have not read yet.
 //!
-//! Idle and slow clients are ordinary, and cost others nothing: who needs least makes room.
+//! Idle and slow clients are normal and must not hurt others, so they are disconnected first.
 //!
 //! ```text
 //!   connections   0 ................. connections_max ................. + SPARE
-//!                 for anybody       | who was idle longest is let go. While nobody is
-//!                                   | idle, the rest is for probes and operators
+//!                 for any client    | the longest-idle one is evicted. If none is idle,
+//!                                   | the rest is reserved for probes and operators
 //!
-//!   answers       0 ................. ANSWERS_BYTES_MAX ............... MANY_BYTES_MAX
-//!                 pages get shorter | who has been taking one answer    | answers about many keys
-//!                                   | for longest is cut off            | have one value each
+//!   responses     0 ................. ANSWERS_BYTES_MAX ............... MANY_BYTES_MAX
+//!                 pages get shorter | the slowest reader is            | multi-key responses
+//!                                   | disconnected                     | carry one value each
 //! ```
 //!
-//! What every request pays for this are two numbers, stored when it begins and when its answer is
-//! over. Who was idle longest is found when somebody must go: clients are listed by a time that is
-//! never later than that since which they are idle, and who turns out to have asked for something
-//! since is listed anew.
+//! A request pays two stores for this: one when it starts and one when its response ends. The
+//! longest-idle client is found lazily: clients are indexed by a lower bound of their idle time
+//! stamp, and one that turns out to have been active since is re-indexed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,35 +31,35 @@ use tokio::time::{Instant, timeout};
 use super::problem::unavailable;
 use crate::memory::Memory;
 
-/// Most connections of clients, where the system lets this process have as many files.
+/// Maximum client connections, if the file descriptor limit allows.
 const CONNECTIONS_MAX: u32 = 10_000;
-/// Connections beyond the most, for probes and operators.
+/// Extra connections reserved for probes and operators.
 const SPARE: u32 = 64;
-/// How long a client may think about its next request, or its first, before it can be let go.
+/// Minimum idle time before a connection may be evicted.
 const IDLE_MIN: Duration = Duration::from_secs(1);
-/// Time between two looks for somebody who is idle, where there was nobody.
+/// Pause between searches for an idle client after one found none.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Most bytes of large answers that wait for their clients. Past it the slowest is cut off.
+/// Maximum bytes of large responses awaiting their clients. Beyond it the slowest client is disconnected.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
-/// Past so many, answers about many keys have no room for more than one value.
+/// Beyond this, multi-key responses carry only one value.
 const MANY_BYTES_MAX: usize = 128 << 20;
-/// How many pages with values are read at once. Each shard gives one value at least, though only one of
-/// them all may fit.
+/// Maximum concurrent reads of pages with values. Each shard returns at least one value, even if
+/// only one fits.
 const PAGES_MAX: usize = 8;
-/// How long a page waits for others. Where those wait for a shard without a leader, it is not held up.
+/// Maximum wait for a page permit, so that pages stuck on a leaderless shard do not block others.
 const TURN_MAX: Duration = Duration::from_secs(1);
-/// The part of what is left of [`ANSWERS_BYTES_MAX`] that one page may have: one in so many.
+/// One page may use 1/N of what is left of [`ANSWERS_BYTES_MAX`].
 const PAGE_PART: usize = 4;
 /// Bytes that a page may always have.
 const PAGE_BYTES_MIN: usize = 64 << 10;
-/// How long nobody is cut off, however much waits.
+/// Grace period before a slow reader may be disconnected.
 const TAKING_MIN: Duration = Duration::from_secs(10);
 
-/// What [`Client`] stores in place of a time: now it is not so.
+/// Sentinel for "unset" in [`Client`]'s time stamps.
 const NOT: u64 = u64::MAX;
 
-/// The room that there is.
+/// The connection and response budgets.
 #[derive(Debug)]
 pub(crate) struct Capacity {
     pub(super) memory: Memory,
@@ -69,50 +68,50 @@ pub(crate) struct Capacity {
     /// Times are counted from here, in microseconds.
     began: Instant,
     connections: Mutex<Connections>,
-    /// Bytes of answers that clients have not taken, and of pages that are being read.
+    /// Bytes of unsent responses and of pages being read.
     answers_bytes: AtomicUsize,
     pages: Semaphore,
 }
 
-/// Everybody who has a connection.
+/// All connected clients.
 #[derive(Debug, Default)]
 struct Connections {
-    /// By the time of [`Client::listed`], and a number that tells equal ones apart.
+    /// Keyed by [`Client::listed`] and a tie-breaker.
     listed: BTreeMap<(u64, u64), Arc<Client>>,
     next: u64,
-    /// When nobody was found idle.
+    /// When a search last found no idle client.
     in_vain: Option<Instant>,
 }
 
-/// A client's connection, as far as it matters to others.
+/// The shared state of one connection.
 #[derive(Debug)]
 pub(super) struct Client {
     /// Where it comes from.
     pub(super) address: IpAddr,
-    /// All other room was taken when it came: it may look and operate, once, and nothing else.
+    /// It has a reserved slot, good for one probe or operator request.
     pub(super) is_spare: bool,
     capacity: Arc<Capacity>,
     came: u64,
-    /// Since when it asks for nothing.
+    /// Since when it has been idle.
     idle_since: AtomicU64,
-    /// Under which time it is listed.
+    /// Its key in the idle index.
     listed: AtomicU64,
     number: u64,
-    /// Since when it has been taking a large answer, and how large that is.
+    /// Since when it has been reading a large response, and that response's size.
     taking_since: AtomicU64,
     taking_bytes: AtomicUsize,
     is_cut: AtomicBool,
     must_go: Notify,
 }
 
-/// A client's place. Dropping it gives it back.
+/// A connection slot, released on drop.
 #[derive(Debug)]
 pub(super) struct ConnectionSlot {
     client: Arc<Client>,
     _place: OwnedSemaphorePermit,
 }
 
-/// The room of an answer that is being made. Others count with it until this is dropped.
+/// Memory reserved for a response being built, released on drop.
 #[derive(Debug)]
 pub(super) struct Share {
     capacity: Arc<Capacity>,
@@ -120,7 +119,7 @@ pub(super) struct Share {
 }
 
 impl Capacity {
-    /// Returns the room in a process that may have so many files open, or any number.
+    /// Sizes the budgets for this file descriptor limit, if any.
     pub(crate) fn new(files: Option<u64>, memory: Memory) -> Arc<Self> {
         let connections_max = connections_max(files);
         if connections_max < CONNECTIONS_MAX {
@@ -149,7 +148,7 @@ impl Capacity {
         self.connections_max
     }
 
-    /// Waits for a place.
+    /// Waits for a connection slot.
     pub(super) async fn place(&self) -> OwnedSemaphorePermit {
         loop {
             if let Some(place) = self.free_place() {
@@ -163,18 +162,18 @@ impl Capacity {
         }
     }
 
-    /// Returns a place, if there is one.
+    /// Returns a free slot, if any.
     pub(super) fn free_place(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }
 
-    /// Waits until everybody has gone. Nobody finds a place meanwhile.
+    /// Waits until all connections are closed, admitting no new ones.
     pub(super) async fn emptied(&self) {
         let all = self.places.acquire_many(self.connections_max + SPARE).await;
         drop(all.expect("nothing closes this semaphore"));
     }
 
-    /// Takes a client in.
+    /// Registers a client.
     pub(super) fn enter(
         self: &Arc<Self>,
         address: IpAddr,
@@ -203,7 +202,7 @@ impl Capacity {
         ConnectionSlot { client, _place: place }
     }
 
-    /// Lets the client go that has been idle for longest. Returns whether there is one.
+    /// Evicts the longest-idle client. Returns whether there was one.
     pub(super) fn let_one_go(&self) -> bool {
         let mut connections = self.connections();
         if connections.in_vain.is_some_and(|looked| looked.elapsed() < LOOK_INTERVAL) {
@@ -230,13 +229,13 @@ impl Capacity {
         false
     }
 
-    /// Waits until few others read a page with values; not for long.
+    /// Waits briefly for a permit to read a page with values.
     pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
         let turn = timeout(TURN_MAX, self.pages.acquire()).await;
         turn.ok().map(|turn| turn.expect("nothing closes this semaphore"))
     }
 
-    /// Returns the room of the next page: a part of what is left.
+    /// Reserves memory for the next page: a fraction of what is left.
     pub(super) fn page(self: &Arc<Self>) -> Share {
         let left = ANSWERS_BYTES_MAX.saturating_sub(self.answers_bytes.load(Relaxed));
         let bytes = (left / PAGE_PART).clamp(PAGE_BYTES_MIN, limits::PAGE_BYTES_MAX);
@@ -244,12 +243,12 @@ impl Capacity {
         Share { capacity: Arc::clone(self), bytes: AtomicUsize::new(bytes) }
     }
 
-    /// Returns the room of an answer that takes it value by value.
+    /// Returns a reservation that grows value by value.
     pub(super) fn values(self: &Arc<Self>) -> Share {
         Share { capacity: Arc::clone(self), bytes: AtomicUsize::new(0) }
     }
 
-    /// Cuts those off who have been taking their answers for longest, until `excess` bytes are free.
+    /// Disconnects the slowest readers until `excess` bytes are free.
     fn cut_slowest(&self, mut excess: usize) {
         let Some(since) = self.now().checked_sub(micros(TAKING_MIN)) else { return };
         let connections = self.connections();
@@ -281,27 +280,27 @@ impl Capacity {
 }
 
 impl Client {
-    /// Notes that it asks for something.
+    /// Records the start of a request.
     pub(super) fn asks(&self) {
         self.idle_since.store(NOT, Relaxed);
     }
 
-    /// Notes that it has its answer.
+    /// Records the end of a response.
     pub(super) fn is_answered(&self) {
         self.idle_since.store(self.capacity.now(), Relaxed);
     }
 
-    /// Whether it asks for nothing now.
+    /// Whether no request is in progress.
     pub(super) fn is_idle(&self) -> bool {
         self.idle_since.load(Relaxed) != NOT
     }
 
-    /// Whether it has never asked for anything.
+    /// Whether it has never sent a request.
     pub(super) fn is_silent(&self) -> bool {
         self.idle_since.load(Relaxed) == self.came
     }
 
-    /// Notes how many bytes of a large answer wait for it.
+    /// Records the size of a large pending response.
     pub(super) fn takes(&self, bytes: usize) {
         self.has_taken();
         self.taking_bytes.store(bytes, Relaxed);
@@ -312,7 +311,7 @@ impl Client {
         }
     }
 
-    /// Notes that none do any more.
+    /// Records that the large response was sent.
     pub(super) fn has_taken(&self) {
         let bytes = self.taking_bytes.swap(0, Relaxed);
         if 0 < bytes {
@@ -321,12 +320,12 @@ impl Client {
         }
     }
 
-    /// Waits until it must go, for the sake of others.
+    /// Waits until the connection is evicted.
     pub(super) async fn must_go(&self) {
         self.must_go.notified().await;
     }
 
-    /// Whether it must go at once, in the midst of an answer.
+    /// Whether it must be closed at once, even mid-response.
     pub(super) fn is_cut(&self) -> bool {
         self.is_cut.load(Relaxed)
     }
@@ -354,7 +353,7 @@ impl Share {
         u32::try_from(self.bytes.load(Relaxed)).expect("a few MiB")
     }
 
-    /// Takes room for a value, if there is any. For a first one there always is.
+    /// Reserves memory for a value. The first always succeeds.
     pub(super) fn take(&self, bytes: usize) -> bool {
         let is_first = self.bytes.load(Relaxed) == 0;
         if !is_first && MANY_BYTES_MAX < self.capacity.answers_bytes.load(Relaxed) + bytes {
@@ -372,16 +371,16 @@ impl Drop for Share {
     }
 }
 
-/// Returns how many connections there may be beside all other files.
+/// Returns the connection limit that leaves descriptors for other files.
 fn connections_max(files: Option<u64>) -> u32 {
     let Some(files) = files else { return CONNECTIONS_MAX };
-    // Where there are very few, both get half.
+    // With a very low limit, each gets half.
     let left = files - limits::FILES_RESERVED.min(files / 2);
     let left = u32::try_from(left).unwrap_or(u32::MAX).saturating_sub(SPARE);
     left.clamp(1, CONNECTIONS_MAX)
 }
 
-/// Says that a client found no room but for probes and operators.
+/// The error for a regular request on a reserved connection.
 pub(super) fn taken() -> Box<Problem> {
     let detail = "all connections that this node may have are in use".to_owned();
     let hint = "wait and retry, or use fewer connections; probes and /v1/cluster are answered";
@@ -401,7 +400,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns room for three clients.
+    /// Returns a capacity of three clients.
     fn small() -> Arc<Capacity> {
         Capacity::new(Some(2 * u64::from(SPARE + 3)), Memory::new(None))
     }

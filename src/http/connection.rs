@@ -1,25 +1,24 @@
-//! One connection of a client, from its first request to the end.
+//! One client connection, from its first request to its close.
 //!
 //! ```text
-//!   request --> handler --> what it left of the body is skipped --> answer, in pieces --> idle
-//!                  |                       |                             |                 |
-//!           the client is gone     it is too much: the          it is too slow, or     it is let go:
-//!                                  answer is the last          others need the room    hear it out
+//!   request --> handler --> unread body is discarded --> response, in pieces --> idle
+//!                  |                    |                        |                 |
+//!           client is gone      too much of it: the       too slow, or the     evicted:
+//!                               response is the last      memory is needed     lingering close
 //! ```
 //!
-//! A client may have said all that it will say, and still want its answer. So nothing here takes an end
-//! of what it says for its own end, but for a while after which no live client is still patient.
+//! End of input does not cancel a request, except after a timeout that no live client would wait
+//! out.
 //!
-//! The two halves of a client's connection: one that speaks, and gives up on a client that takes
-//! nothing, and one that listens, also while an answer is made, and for a moment after the last one.
+//! The write half times out on a client that stops reading. The read half is also polled while a
+//! response is prepared, and briefly after the last one.
 //!
-//! - A client that asks for large values and does not read them would hold its connection, and the
-//!   value, for ever.
-//! - A client that has said all that it will say still wants its answer (`nc -N` works so). One that
-//!   has gone looks just the same until something is sent to it.
-//! - A socket that closes with unread bytes resets the connection, which can take the last answer from
-//!   a client that was still sending. So this end says that it is done and hears the client out
-//!   (RFC 9112, section 9.6).
+//! - A client that requests large values and never reads them would otherwise pin its connection
+//!   and the value forever.
+//! - A client that half-closes still wants its response (as `nc -N` does). It cannot be told from
+//!   one that is gone until something is sent to it.
+//! - Closing a socket with unread bytes resets it, which can destroy the last response. So the
+//!   server half-closes and drains the input first (lingering close, RFC 9112, section 9.6).
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -48,32 +47,31 @@ use super::capacity::{Client, ConnectionSlot};
 use super::listener::{Draining, HEAD_TIMEOUT, Phase, WRITE_TIMEOUT, reached};
 use crate::tls::{self, ReadHalf, Stream};
 
-/// Most bytes of a connection's buffer, which a request's head must fit in. No more of an answer are
-/// handed to the HTTP library before it has sent some.
+/// Maximum connection buffer, which a request head must fit in. It also bounds the unsent response
+/// bytes given to the HTTP library.
 const BUFFER_BYTES_MAX: usize = 128 << 10;
 /// Bytes of a large answer that are handed over at once.
 const PIECE_BYTES: usize = 64 << 10;
-/// How long a request goes on whose client has said that it says no more: once for an answer that
-/// takes its time, and once more to be sure.
+/// How long a request may run after its client half-closed: twice what the slowest response takes.
 const GONE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who asks.
+/// The client of a request.
 #[derive(Debug)]
 pub(super) struct Asker {
     pub(super) client: Arc<Client>,
-    /// Says, beside that the node stops, that the client says no more.
+    /// Signals that the node is stopping or the client has half-closed.
     pub(super) draining: Draining,
-    /// Whether everybody on the way can read what is said.
+    /// Whether the connection is unencrypted.
     pub(super) is_plain: bool,
     pub(super) last_login: LastLogin,
 }
 
-/// The client has gone before it had its answer.
+/// The client disconnected before its response.
 #[derive(Debug, thiserror::Error)]
 #[error("the client has gone")]
 struct Gone;
 
-/// The body of an answer on its way.
+/// A response body being sent.
 struct Answer {
     body: Body,
     /// What is left of a large piece of it.
@@ -154,7 +152,7 @@ async fn converse(
     let was_idle = slot.is_idle();
     let ended = match ended {
         Some(ended) => ended,
-        // It waits for nothing, or too slowly.
+        // Evicted while idle, or for reading too slowly.
         None if slot.is_silent() || slot.is_cut() => return,
         None => {
             served.as_mut().graceful_shutdown();
@@ -174,7 +172,7 @@ async fn converse(
     }
 }
 
-/// Waits until nobody can still want an answer.
+/// Waits until the client has certainly given up.
 async fn gone(ear: &SharedReader<ReadHalf>) {
     sleep(GONE_TIMEOUT).await;
     ear.ended().await;
@@ -193,7 +191,7 @@ impl Answer {
         if self.left.is_empty() {
             self.client.has_taken();
         }
-        // A piece keeps the whole in memory. The last ones may stay with a client that takes no more.
+        // A slice keeps the whole buffer alive, and the last ones may be stuck with a stalled client.
         if left <= BUFFER_BYTES_MAX + PIECE_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
     }
 }
@@ -245,34 +243,34 @@ impl Drop for Answer {
     }
 }
 
-/// How long a client is heard out that says nothing.
+/// Lingering close: how long to wait for more input.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How long one is heard out that does not come to an end.
+/// Lingering close: the total time limit.
 const TALK_MAX: Duration = Duration::from_secs(30);
-/// Bytes that are heard at once, to be forgotten.
+/// Size of the buffer for discarded input.
 const SCRAP_BYTES: usize = 16 << 10;
 
-/// The half that speaks: its writes fail once one has stood still for so long.
+/// The write half: a write fails if it stalls for too long.
 #[derive(Debug)]
 pub(super) struct TimedWriter<W> {
     stream: W,
     patience: Duration,
-    /// Runs while a write stands still.
+    /// Runs while a write is stalled.
     standing: Pin<Box<Sleep>>,
     stands: bool,
 }
 
-/// The half that listens. Its clones hear the same.
+/// The read half, shared by its clones.
 #[derive(Debug)]
 pub(super) struct SharedReader<R>(Arc<Mutex<R>>);
 
 impl<W> TimedWriter<W> {
-    /// Returns `stream`, with this patience.
+    /// Wraps `stream` with this write timeout.
     pub(super) fn new(stream: W, patience: Duration) -> Self {
         Self { stream, patience, standing: Box::pin(sleep(patience)), stands: false }
     }
 
-    /// Passes on the result of a write, or fails if it has stood still for too long.
+    /// Passes on the result of a write, or fails if it stalled for too long.
     fn bounded<T>(
         &mut self,
         polled: Poll<io::Result<T>>,
@@ -326,7 +324,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TimedWriter<W> {
 }
 
 impl<R> SharedReader<R> {
-    /// Returns what listens to `stream`.
+    /// Wraps the read half.
     pub(super) fn new(stream: R) -> Self {
         Self(Arc::new(Mutex::new(stream)))
     }
@@ -337,7 +335,7 @@ impl<R> SharedReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> SharedReader<R> {
-    /// Hears the client out: until it closes, is silent for a moment, or has talked for too long.
+    /// Discards input until the client closes, pauses, or exceeds the time limit.
     pub(super) async fn hear_out(&self) {
         let last = Instant::now() + TALK_MAX;
         let hear = || {
@@ -355,13 +353,12 @@ impl<R: AsyncRead + Unpin> SharedReader<R> {
 }
 
 impl SharedReader<ReadHalf> {
-    /// Waits until the client has said that it says no more, or has gone. Where it has said more than
-    /// was read, that cannot be known.
+    /// Waits until the client half-closes or disconnects. Unread input hides that.
     pub(super) async fn ended(&self) {
         poll_fn(|context| {
             match ready!(self.stream().poll_peek(context)) {
                 Ok(false) | Err(_) => Poll::Ready(()),
-                // Whoever reads it is woken for more.
+                // The task that reads it gets the next wake-up.
                 Ok(true) => Poll::Pending,
             }
         })

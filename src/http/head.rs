@@ -1,5 +1,5 @@
-//! The line and the headers of a request: bounded well below what the HTTP library would refuse by
-//! itself, because it refuses without a word.
+//! Limits on the request line and headers. They are well below the HTTP library's own, because it
+//! rejects requests without an explanation.
 
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, Uri};
@@ -9,12 +9,12 @@ use super::problem::refused;
 
 /// Longest target, path and query. Several of the longest keys fit, percent-encoded.
 pub(super) const TARGET_BYTES_MAX: usize = 16 << 10;
-/// Most headers. Browsers and proxies send some thirty.
+/// Maximum headers. Browsers and proxies send some thirty.
 pub(super) const HEADERS_MAX: usize = 64;
-/// Most bytes of names and values of headers.
+/// Maximum bytes of names and values of headers.
 pub(super) const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Refuses a head that is too long.
+/// Rejects a head that is too long.
 pub(super) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let target_bytes =
         uri.path_and_query().map_or(0, |target: &PathAndQuery| target.as_str().len());

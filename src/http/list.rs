@@ -2,8 +2,8 @@
 //!
 //! # Cursors
 //!
-//! Where a list goes on: after the last key of the page before. It names no shard, so it stays good
-//! whatever becomes of shards; and it names the cluster, so that it is not taken to another.
+//! The cursor is the last key of the previous page. It names no shard, so it survives resharding,
+//! and it names the cluster, so it cannot be used with another.
 //!
 //! ```text
 //!   base64url of  version u8 = 1 | cluster u128 | key
@@ -70,7 +70,7 @@ async fn list(node: &Node, capacity: &Arc<Capacity>, uri: &Uri, headers: &Header
     Ok(response)
 }
 
-/// Says why there is no page. Whatever it was, nothing was changed.
+/// Explains a failed listing.
 pub(super) fn unlisted(error: &RequestError, status: &Status) -> Box<Problem> {
     request_error(error, Wanted::Read, status)
 }
@@ -98,7 +98,7 @@ fn parse(
     Ok((Scan { from, prefix, keys_max, bytes_max: 0, values }, timeout))
 }
 
-/// Refuses a request about keys of many shards that is not to be forwarded.
+/// Rejects a cross-shard request that disables forwarding.
 pub(super) fn proxy_alone(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     if kv::route(headers)? == Route::Proxy {
         return Ok(());
@@ -162,7 +162,7 @@ pub(super) fn bad_parameter(detail: String, hint: &str) -> Box<Problem> {
     refused(400, "bad-parameter", "A parameter cannot be used", detail, hint)
 }
 
-/// Renders a page, up to so many bytes, or one key.
+/// Renders a page, up to this many bytes, or one key.
 fn answer(page: Page, cluster: ClusterId, bytes_max: usize) -> ListAnswer {
     let (mut items, mut room) = (Vec::with_capacity(page.keys.len()), bytes_max);
     let mut upto = page.upto;
@@ -212,10 +212,10 @@ pub(super) fn split(shown: Shown) -> (Option<String>, Option<String>) {
 
 const VERSION: u8 = 1;
 
-/// A place in the list of a cluster's keys.
+/// A position in a cluster's key listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::http) struct Cursor {
-    /// Whose keys.
+    /// The cluster's id.
     pub(in crate::http) cluster: ClusterId,
     /// The last key that was listed.
     pub(in crate::http) last: Bytes,
@@ -382,7 +382,7 @@ mod tests {
         // Each takes six bytes in JSON.
         let value = || Some(vec![1; 1 << 20]);
         let keys = vec![listed(b"a", value()), listed(b"b", value()), listed(b"c", None)];
-        // However short it is, it leads on.
+        // Even the shortest page makes progress.
         for bytes_max in [limits::PAGE_BYTES_MAX, 1] {
             let page = Page { keys: keys.clone(), upto: None, facts: vec![], staleness: None };
             let answer = answer(page, CLUSTER, bytes_max);

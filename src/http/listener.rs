@@ -1,9 +1,8 @@
-//! Connections of clients: bounded in number, and none of them idle, slow or silent for long.
+//! Accepts client connections, limits their number, and shuts down gracefully.
 //!
-//! HTTP/1.1 cannot say that an idle connection is about to close: a request that is on its way when
-//! it does is lost, and its client cannot know what became of it. So a server that stops closes no
-//! idle connection for a while. It takes no new ones, and each gets one more answer, which says
-//! that it is the last:
+//! HTTP/1.1 cannot announce that an idle connection is about to close: a request in flight is lost,
+//! with an unknown outcome. So a stopping server keeps idle connections open for a while. It
+//! accepts no new ones, and each connection gets one more response, marked as the last:
 //!
 //! ```text
 //!   Serving --> Refusing: take no more connections
@@ -13,8 +12,8 @@
 //!                            +----> Closing, at the end of the window: close what is still idle
 //! ```
 //!
-//! In this order: a client that was told to close may connect anew at once, and must be refused. A
-//! connection that is made in the very moment in which the listener closes is reset.
+//! The order matters: a client that was told to close may reconnect at once and must be refused. A
+//! connection made at the instant the listener closes is reset.
 
 use std::future::pending;
 use std::io::{self, ErrorKind};
@@ -34,15 +33,15 @@ use super::connection::{self, SharedReader};
 use crate::access::Gate;
 use crate::tls::{ReadHalf, Tls};
 
-/// How long the head of a request may take to come, idle time before it included. Clients and balancers
-/// keep idle connections for a minute as a rule, and some for ten: who closes first must be they, for
-/// a request that meets a closed connection is lost.
+/// Timeout for a request head, including the idle time before it. Clients and load balancers keep
+/// idle connections for one to ten minutes and must close first, because a request that races our
+/// close is lost.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(620);
-/// How long a write of an answer may stand still.
+/// How long a response write may stall.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait when the system has no more files to give.
+/// Pause after running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time between two warnings that it has none.
+/// Minimum interval between warnings about that.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The running HTTP server.
@@ -53,7 +52,7 @@ pub(crate) struct Server {
     phase: watch::Sender<Phase>,
 }
 
-/// How far a server is.
+/// The server's shutdown phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     /// It takes connections and requests.
@@ -67,7 +66,7 @@ pub(super) enum Phase {
     Closing,
 }
 
-/// Knows when an answer should come at once, whatever it waits for.
+/// Signals that waiting requests should respond at once.
 #[derive(Clone, Debug)]
 pub(super) struct Draining {
     phase: watch::Receiver<Phase>,
@@ -75,7 +74,7 @@ pub(super) struct Draining {
 }
 
 impl Draining {
-    /// Returns what knows when the server stops and, with an `ear`, when its client says no more.
+    /// Fires when the server stops or, given a reader, when the client half-closes.
     pub(super) fn new(phase: watch::Receiver<Phase>, ear: Option<SharedReader<ReadHalf>>) -> Self {
         Self { phase, ear }
     }
@@ -111,7 +110,7 @@ impl Server {
         Self { accepting: spawn(accepting), capacity, phase }
     }
 
-    /// Resolves, with the reason, if connections are accepted no more though nobody said so.
+    /// Resolves with the reason if the accept loop stops unexpectedly.
     pub(crate) async fn failed(&mut self) -> String {
         match (&mut self.accepting).await {
             Ok(()) => "the listener has closed".to_owned(),
@@ -123,7 +122,7 @@ impl Server {
     /// connection. Returns when all connections are closed, or at the deadline.
     pub(crate) async fn shutdown(self, idle_until: Instant, deadline: Instant) {
         self.phase.send_replace(Phase::Refusing);
-        // It ends because it is told to; a panic in it was printed.
+        // It exits on request; any panic was already printed.
         drop(self.accepting.await);
         self.phase.send_replace(Phase::Draining);
         let drained = self.capacity.emptied();
@@ -172,7 +171,7 @@ fn serve(stream: TcpStream, app: &App, phase: &watch::Receiver<Phase>, slot: Con
     }
 }
 
-/// Accepts a connection. Where the system has no more files to give, others make room.
+/// Accepts a connection, evicting others if file descriptors run out.
 async fn accept_one(
     listener: &TcpListener,
     capacity: &Capacity,
@@ -196,14 +195,13 @@ async fn accept_one(
     }
 }
 
-/// Whether a connection could not be accepted for its own sake alone.
+/// Whether an accept error concerns only that connection.
 fn is_of_the_client(error: &io::Error) -> bool {
     use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
-/// Closes the listener, and returns the connections that were made and not accepted yet: the
-/// kernel would reset them.
+/// Closes the listener and returns its backlog, which the kernel would otherwise reset.
 fn accepted_by_the_kernel(listener: TcpListener) -> Vec<(TcpStream, IpAddr)> {
     let mut streams = Vec::new();
     let Ok(listener) = listener.into_std() else { return streams };
@@ -217,8 +215,8 @@ fn accepted_by_the_kernel(listener: TcpListener) -> Vec<(TcpStream, IpAddr)> {
     streams
 }
 
-/// Waits until the server is that far.
+/// Waits until the server reaches this phase.
 pub(super) async fn reached(phase: &mut watch::Receiver<Phase>, wanted: Phase) {
-    // It fails if the server is gone, which tells the same.
+    // An error means that the server is gone, which counts too.
     drop(phase.wait_for(|phase| wanted <= *phase).await);
 }

@@ -1,10 +1,7 @@
 //! `POST /v1/mget` and `POST /v1/batch`: many keys at once.
 //!
-//! Each item goes its own way, as a request of its own would; what goes to one leader at about the
-//! same time shares frames, rounds and entries there. Items of one slot go one after another, so
-//! that they take effect in order, whatever happens to leaders meanwhile.
-//!
-//! One item of many: carried out, and its answer.
+//! Each item is routed like a separate request; concurrent items for one leader share frames and
+//! Raft entries. Items of one slot run sequentially, so they apply in order even across a failover.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -42,10 +39,10 @@ use super::{App, auth, body, control, kv};
 
 /// Longest body.
 const BODY_BYTES_MAX: usize = 8 << 20;
-/// Most bytes of JSON that values in an answer take. All else that an item says is small: together
-/// they stay below 16 MiB, which is what clients read.
+/// Maximum JSON bytes of values in a response. The rest of each item is small, so the total stays
+/// below the clients' 16 MiB limit.
 const VALUES_BYTES_MAX: usize = 15 << 20;
-/// Most slots of one request that are worked on at the same time.
+/// Maximum slots of one request that are worked on at the same time.
 const SLOTS_AT_ONCE: usize = 64;
 
 const MGET_EXAMPLE: &str = "send {\"keys\": [\"a\", \"b\"]} as application/json";
@@ -53,7 +50,7 @@ const BATCH_EXAMPLE: &str = "send {\"ops\": [{\"put\": {\"key\": \"a\", \"value\
                              {\"get\": {\"key\": \"b\"}}]} as application/json";
 const FAILED: HeaderName = HeaderName::from_static(header::BATCH_FAILED);
 
-/// How a request is to be carried out.
+/// The request parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Parameters {
     timeout: Duration,
@@ -61,12 +58,12 @@ struct Parameters {
     consistency: Consistency,
 }
 
-/// What an answer has for values.
+/// A response's budget for values.
 #[derive(Debug)]
 struct Values {
     /// Of [`VALUES_BYTES_MAX`].
     left: AtomicUsize,
-    /// Of what all answers have together.
+    /// Its share of the global budget.
     share: Share,
 }
 
@@ -82,7 +79,7 @@ pub(super) fn mget<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFutur
     Box::pin(serve(app, request, Kind::Mget))
 }
 
-/// Carries out many operations.
+/// Executes many operations.
 pub(super) fn batch<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(serve(app, request, Kind::Batch))
 }
@@ -101,7 +98,7 @@ async fn serve(app: &App, request: Request, kind: Kind) -> Handled {
     Ok(carry_out(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
-/// Reads a request, but for its body.
+/// Parses the request head.
 fn parse(uri: &Uri, headers: &HeaderMap, kind: Kind) -> Result<Parameters, Box<Problem>> {
     let example = kind.example();
     auth::check_origin(headers)?;
@@ -162,7 +159,7 @@ fn check_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
     Err(refused(422, "too-many-items", "The number of items is out of bounds", detail, example))
 }
 
-/// Carries all items out, those of one slot in order.
+/// Executes all items, those of one slot in order.
 async fn carry_out(
     node: &Node,
     typed: Vec<Typed>,
@@ -199,7 +196,7 @@ impl Values {
         Self { left: AtomicUsize::new(VALUES_BYTES_MAX), share }
     }
 
-    /// Takes so many bytes, if there are so many.
+    /// Takes this many bytes, if there are so many.
     fn take(&self, bytes: usize) -> bool {
         let left = self.left.load(Relaxed).checked_sub(bytes);
         let Some(left) = left.filter(|_| self.share.take(bytes)) else { return false };
@@ -211,7 +208,7 @@ impl Values {
         self.left.load(Relaxed) == 0
     }
 
-    /// Has no room any more.
+    /// Marks the budget as exhausted.
     fn end(&self) {
         self.left.store(0, Relaxed);
     }
@@ -226,7 +223,7 @@ impl Kind {
     }
 }
 
-/// Carries one item out.
+/// Executes one item.
 async fn execute_item(
     node: &Node,
     typed: Typed,
@@ -271,8 +268,8 @@ fn of_read(read: &ReadAnswer, values: &Values) -> Item {
     applied(200, &read.facts, OpResult::Get(result))
 }
 
-/// Says that the answer has no room. Smaller values that come later find none either: what is
-/// answered should not depend on which item was quicker.
+/// Marks the response as full. Later, smaller values are refused too, so the result does not depend
+/// on which item was faster.
 fn full(values: &Values) -> Item {
     values.end();
     let detail = "the values of this answer are as large as one can have; ask again for this key";
@@ -429,7 +426,7 @@ mod tests {
         refused_with(parse("/v1/batch", &HeaderMap::new(), Kind::Batch), 415, "not-json");
         let consistency = "/v1/batch?consistency=stale";
         refused_with(parse(consistency, &json, Kind::Batch), 400, "unknown-parameter");
-        // Before any of it is read: whoever waits for 100 Continue never sends it.
+        // Before reading, so a client that waits for 100 Continue never sends it.
         let mut large = json.clone();
         large.insert("content-length", (BODY_BYTES_MAX + 1).into());
         refused_with(parse("/v1/batch", &large, Kind::Batch), 413, "too-large");

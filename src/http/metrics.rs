@@ -1,10 +1,8 @@
-//! Counts and times of requests, beside the node's own metrics.
+//! HTTP request metrics and process metrics, exposed together with the node's own.
 //!
-//! What the system says of this process, under the names that Prometheus' own clients use.
+//! Process metrics use the same names as Prometheus' client libraries.
 //!
-//! The two text formats that scrapers read, of which a client gets the one that it asks for.
-//!
-//! Metrics are written as OpenMetrics. Prometheus' own format, 0.0.4, is nearly the same:
+//! Metrics are written as OpenMetrics and converted if the scraper asks for Prometheus' format 0.0.4:
 //!
 //! ```text
 //!   OpenMetrics                    0.0.4
@@ -30,14 +28,14 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-/// What a request is counted under. Each label has few values, whatever clients send.
+/// Request labels. Their cardinality is low, whatever clients send.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
     route: &'static str,
     method: &'static str,
 }
 
-/// What an answer is counted under.
+/// Response labels.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Answered {
     route: &'static str,
@@ -45,7 +43,7 @@ struct Answered {
     status: u16,
 }
 
-/// What the process holds beside its node.
+/// Process gauges that the node does not know.
 #[derive(Debug, Default)]
 pub(super) struct Holdings {
     /// How long its certificate is still valid, if it has one.
@@ -205,7 +203,7 @@ impl Format {
         }
     }
 
-    /// Returns an exposition as OpenMetrics in this format.
+    /// Converts an OpenMetrics exposition to this format.
     fn of(self, openmetrics: String) -> String {
         match self {
             Self::OpenMetrics => openmetrics,

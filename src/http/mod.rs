@@ -1,23 +1,22 @@
-//! Clients, over HTTP (D11): one parser and one renderer, and nothing else.
+//! The HTTP API (D11): it only parses requests and renders responses.
 //!
 //! ```text
-//!   listener   takes connections, and stops in order; connection serves one; room has who idles or
-//!              is slow make way for others
-//!   mod        one request: span, counts, panics
-//!   routes     the one table: who answers it, and what the interface's description says of that
-//!   kv/        request -> operation      -> node -> answer -> response; kv/incr counts, kv/txn
-//!              takes several keys at once
-//!   many/      the same for each of many items
-//!   list/      keys in order, a page at a time
-//!   bulk/      all keys as lines, out and in
-//!   events/    responses that stream events
-//!   control    founding, looking, probes -> node -> answer -> response
-//!   openapi    the interface for programs, from the table of routes
-//!   head auth query origin body condition ops problem    what they share
+//!   listener   accepts connections and shuts down; connection serves one; capacity evicts
+//!              idle and slow clients
+//!   mod        one request: span, metrics, panics
+//!   routes     the route table: handlers, permissions and OpenAPI descriptions
+//!   kv/        request -> operation -> node -> result -> response; also counters and transactions
+//!   many       the same for each item of a multi-key request
+//!   list       keys in order, a page at a time
+//!   bulk/      export and import
+//!   events/    streaming responses
+//!   control/   bootstrap, status, administration, probes
+//!   openapi    the API description, generated from the route table
+//!   head auth query body ops problem metrics    shared helpers
 //! ```
 //!
-//! What is pure here is tested alone: a request becomes an operation or a [`Problem`] without a
-//! node, and an answer becomes a response without one. A handler is the few lines between.
+//! Parsing (request to operation or [`Problem`]) and rendering (result to response) are pure and
+//! tested without a node. A handler is the few lines in between.
 //!
 //! [`Problem`]: steadfast_cli::api::problem::Problem
 
@@ -69,9 +68,9 @@ mod routes;
 pub(crate) use capacity::Capacity;
 pub(crate) use listener::Server;
 
-/// Routes whose answers are about keys, as metrics name them.
+/// The metric labels of key routes.
 const ABOUT_KEYS: [&str; 8] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command"];
-/// Routes of probes and operators, which are answered when all room for others is taken.
+/// Probe and operator routes, which may use the reserved connections.
 const FOR_OPERATORS: [&str; 2] = ["node", "cluster"];
 const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING);
 
@@ -133,7 +132,7 @@ impl App {
         response
     }
 
-    /// Has a request's route answer it, if it may be asked.
+    /// Authorizes a request and calls its route's handler.
     async fn handle(&self, route: Option<&Route>, mut request: Request, asker: &Asker) -> Handled {
         head::check(request.uri(), request.headers())?;
         if asker.is_plain {
@@ -160,7 +159,7 @@ impl App {
     }
 }
 
-/// Says how long an answer took, in milliseconds: from its request's head to its own; and the stages of a write.
+/// Builds `Server-Timing`: milliseconds from request head to response head, and a write's stages.
 fn timing(took: Duration, stages: Option<&Stages>) -> HeaderValue {
     let mut text = String::with_capacity(64);
     let mut add = |name: &str, took: Duration| {
@@ -185,7 +184,7 @@ fn mutates(method: &Method) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
 }
 
-/// Returns what a status says of a change.
+/// Returns the outcome that a status implies for a write.
 fn outcome(status: u16) -> &'static str {
     match status {
         200..300 => "applied",
@@ -194,7 +193,7 @@ fn outcome(status: u16) -> &'static str {
     }
 }
 
-/// Notes in the request's span what came of it.
+/// Records in the request's span what came of it.
 fn record(span: &tracing::Span, method: &Method, response: &Response) {
     if span.is_disabled() {
         return;

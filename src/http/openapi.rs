@@ -1,12 +1,8 @@
-//! The interface as an OpenAPI 3.1 document, at `/openapi.json` and in `docs/`.
+//! The API as an OpenAPI 3.1 document, served at `/openapi.json` and checked in under `docs/`.
 //!
-//! Bodies come from the wire types, so they cannot lie. What each route takes and answers stands in the
-//! table of [`routes`](super::routes); tests hold it to the document in `docs/`, to `docs/http.md` and to
-//! a real node.
-//!
-//! The headers of answers: which there are, and which an answer may have.
-//!
-//! The parameters that routes take, by name.
+//! Body schemas are derived from the wire types, and operations from the table of
+//! [`routes`](super::routes). Tests compare the result with the copy in `docs/`, with
+//! `docs/http.md` and with a real node.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -37,7 +33,7 @@ pub(super) fn document() -> Bytes {
     DOCUMENT.clone()
 }
 
-/// Makes the schemas of wire types. What servers read may have more forms than what they write.
+/// Generates schemas. Request types may accept more forms than responses use.
 struct Schemas {
     requests: SchemaGenerator,
     answers: SchemaGenerator,
@@ -65,7 +61,7 @@ impl Schemas {
     }
 }
 
-/// Turns alternatives of one word each into a list of words, which is one type in a client.
+/// Collapses single-string alternatives into one enum, which client generators map to one type.
 fn list_words(schema: &mut Schema) {
     let alternatives = schema.get("oneOf").and_then(Value::as_array).cloned().unwrap_or_default();
     let words: Vec<_> = alternatives.iter().filter_map(|it| it.get("const")).collect();
@@ -187,7 +183,7 @@ fn tag(route: &Route) -> &'static str {
 }
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
-    // What is no JSON is told to be bytes or text: without a schema, clients are made without it.
+    // Non-JSON bodies need a schema too, or generated clients omit them.
     let (bytes, text) = (
         json!({ "schema": { "type": "string", "format": "binary" } }),
         json!({ "schema": { "type": "string" } }),
@@ -259,7 +255,7 @@ enum HeaderKind {
     Flag,
 }
 
-/// Every header but those that each HTTP answer has: name, what it holds, what it says.
+/// All non-standard response headers: name, type and description.
 const HEADERS: &[(&str, HeaderKind, &str)] = &[
     ("accept-encoding", HeaderKind::Text, "How a body may be encoded: not at all."),
     ("allow", HeaderKind::Text, "The methods that the path knows."),
@@ -317,7 +313,7 @@ const HEADERS: &[(&str, HeaderKind, &str)] = &[
     ("x-content-type-options", HeaderKind::Text, "No browser may guess what a value is."),
 ];
 
-/// Those of each answer about a key.
+/// Headers of every key response.
 const FACTS: &[&str] = &[
     "cache-control",
     header::SERVER_TIMING,
@@ -330,9 +326,9 @@ const FACTS: &[&str] = &[
     header::SHARD,
     header::TERM,
 ];
-/// Those of a version.
+/// Headers of a version.
 const VERSION: &[&str] = &["etag", header::REVISION, header::EXPIRES_IN];
-/// Those of a value.
+/// Headers of a value.
 const VALUE: &[&str] = &[
     "content-security-policy",
     "x-content-type-options",
@@ -341,7 +337,7 @@ const VALUE: &[&str] = &[
     header::STALENESS_MS,
 ];
 
-/// Returns all of them, by name.
+/// Returns all headers, by name.
 fn all_headers() -> Value {
     let described = HEADERS.iter().map(|(name, kind, what)| {
         let kind = match kind {
@@ -355,7 +351,7 @@ fn all_headers() -> Value {
     described.collect::<Map<_, _>>().into()
 }
 
-/// Returns those that a success may have.
+/// Returns the headers of a success.
 fn success_headers(route: &Route, status: u16) -> Value {
     let is_list = route.name == "list";
     let groups: &[&[&str]] = match (route.path, status) {
@@ -380,7 +376,7 @@ fn success_headers(route: &Route, status: u16) -> Value {
     references(&groups.concat())
 }
 
-/// Returns those that a problem of this status may have.
+/// Returns the headers of a problem with this status.
 fn problem_headers(status: u16) -> Value {
     let more: &[&[&str]] = match status {
         401 => &[&["www-authenticate"]],
@@ -416,7 +412,7 @@ const ETAG: &str = r#"^(\*|"[0-9]{1,19}")$"#;
 /// Any ETags, as caches send them.
 const ETAGS: &str = r#"^(\*|((W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)?)$"#;
 
-/// Returns all of them.
+/// Returns all parameters.
 fn all_parameters() -> Value {
     let mut all = Map::new();
     for some in [
@@ -432,7 +428,7 @@ fn all_parameters() -> Value {
     all.into()
 }
 
-/// Those that concern the keys of lists, exports and imports.
+/// Parameters of lists, exports and imports.
 fn range_parameters() -> Value {
     json!({
         "prefix": text("prefix", "What the keys begin with. Not with `prefix64`."),
@@ -466,7 +462,7 @@ fn range_parameters() -> Value {
     })
 }
 
-/// Those that concern event streams.
+/// Parameters of event streams.
 fn event_parameters() -> Value {
     let channel = json!({ "type": "string", "maxLength": limits::CHANNEL_BYTES_MAX });
     json!({
@@ -487,7 +483,7 @@ fn event_parameters() -> Value {
     })
 }
 
-/// Those that concern who belongs to the cluster.
+/// Parameters of membership changes.
 fn membership_parameters() -> Value {
     json!({
         "node": {
@@ -521,7 +517,7 @@ fn membership_parameters() -> Value {
     })
 }
 
-/// Those that concern who fetches a value that many miss.
+/// Parameters of `on_miss=lease`.
 fn lease_parameters() -> Value {
     json!({
         "on_miss": {

@@ -1,5 +1,5 @@
-//! Operations that are parts of something larger, typed. What is wrong with one is said with its
-//! place, as in `then[3].put`.
+//! Parses the operations inside batches and transactions. Errors name their position, as in
+//! `then[3].put`.
 
 use bytes::Bytes;
 use steadfast_cli::api::incr::IncrRequest;
@@ -14,7 +14,7 @@ use steadfast_raft::types::{Key, Revision, TtlMs, Value};
 use super::kv;
 use super::problem::refused;
 
-/// An operation, typed.
+/// A parsed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Typed {
     /// Reads a key.
@@ -25,23 +25,23 @@ pub(super) enum Typed {
         key: Key,
         /// Its new value.
         value: Value,
-        /// How long it lives.
+        /// The time to live.
         ttl: Option<TtlMs>,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
     /// Removes a key.
     Delete {
         /// Which one.
         key: Key,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
     /// Adds to a number.
     Increment {
         /// What is added to which.
         increment: Increment,
-        /// What must hold for the key.
+        /// The precondition.
         condition: Condition,
     },
 }
@@ -131,7 +131,7 @@ fn bytes(text: Option<String>, base64: Option<String>, name: &str) -> Result<Byt
     }
 }
 
-/// Reads what must hold for a key.
+/// Parses a precondition.
 fn must(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
     let Some(&Must { exists, revision }) = must else { return Ok(Condition::Always) };
     match (exists, revision) {
@@ -145,7 +145,7 @@ fn must(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
     }
 }
 
-/// Refuses a condition.
+/// Rejects a condition.
 pub(super) fn bad_condition(detail: String, hint: &str) -> Box<Problem> {
     refused(400, "bad-condition", "The condition cannot be used", detail, hint)
 }
@@ -161,7 +161,7 @@ pub(super) fn json_bytes(value: &[u8]) -> usize {
     text.bytes().map(escaped).sum()
 }
 
-/// Says where a problem lies.
+/// Adds the operation's position to a problem.
 fn at(mut problem: Problem, place: &str) -> Box<Problem> {
     problem.detail = format!("{place}: {}", problem.detail);
     Box::new(problem)

@@ -1,4 +1,4 @@
-//! The query of a request: every parameter known, each at most once unless it is a list.
+//! Parses the query string. Unknown parameters are rejected, and only lists may repeat.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub(super) enum Name {
     Plan,
     /// What listed keys begin with.
     Prefix,
-    /// The same, where it is no text.
+    /// The same, as base64url.
     Prefix64,
     /// Why an operator asks.
     Reason,
@@ -58,13 +58,13 @@ pub(super) enum Name {
     StaleIfError,
     /// How old a value may be while somebody renews it.
     StaleWhileRevalidate,
-    /// The least key of a list.
+    /// The first key of a list.
     Start,
-    /// The same, where it is no text.
+    /// The same, as base64url.
     Start64,
     /// How long the request may take.
     Timeout,
-    /// How long the key lives.
+    /// The time to live.
     Ttl,
     /// Whether a list has values.
     Values,
@@ -198,7 +198,7 @@ fn text(raw: &str) -> Result<Cow<'_, str>, Box<Problem>> {
     })
 }
 
-/// Says that a `%` is not followed by two hexadecimal digits.
+/// Reports that a `%` is not followed by two hexadecimal digits.
 pub(super) fn bad_escape(raw: &str) -> Box<Problem> {
     let detail = format!("{raw:?} has a % that two hexadecimal digits do not follow");
     let hint = "write a % itself as %25";

@@ -1,4 +1,4 @@
-//! What the files hold, made ready for handshakes. Errors name the setting, the file and what to do.
+//! Loads and validates the certificate files. Errors name the setting, the file and the remedy.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
@@ -25,7 +25,7 @@ use crate::config::{ConfigError, TlsSettings};
 /// Seconds of a day.
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
-/// The bytes of all files: they tell whether something has changed.
+/// The contents of all files, to detect changes.
 #[derive(PartialEq, Eq)]
 pub(super) struct Files {
     certificate: Vec<u8>,
@@ -42,7 +42,7 @@ pub(super) struct Certificates {
     pub(super) peers: Arc<ServerConfig>,
     /// For nodes that this one connects to.
     pub(super) dialled: Arc<ClientConfig>,
-    /// When this node's certificate is no longer believed, in Unix seconds.
+    /// When this node's certificate expires, in Unix seconds.
     pub(super) expires_s: u64,
 }
 
@@ -65,7 +65,7 @@ impl Files {
         })
     }
 
-    /// Makes them ready, if they fit each other.
+    /// Validates the files and builds the TLS configurations.
     pub(super) fn check(&self, settings: &TlsSettings) -> Result<Certificates, ConfigError> {
         let provider = provider();
         let (cert, key, ca) = (&settings.cert, &settings.key, &settings.ca);
@@ -125,7 +125,7 @@ impl Files {
     }
 }
 
-/// Warns if the key is no secret.
+/// Warns if other users can read the key.
 pub(super) fn check_rights(settings: &TlsSettings) {
     let key = settings.key.display();
     // Its group is often that of the service.

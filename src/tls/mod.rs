@@ -1,15 +1,15 @@
-//! TLS: what this node shows to others, and whom it believes.
+//! TLS: this node's certificate and the CAs it trusts.
 //!
 //! ```text
 //!   tls_cert tls_key tls_ca --> files --> Certificates --> the handshake of each new connection
 //!            ^                                |
-//!            +-- read anew as they change     +--> peers: both ends are nodes
-//!                                             +--> clients, who show a certificate if they must
+//!            +-- reloaded when they change    +--> peers: both ends are nodes
+//!                                             +--> clients, with a certificate if required
 //! ```
 //!
-//! - The first byte of a connection tells whether it speaks TLS: no protocol here begins as a handshake does.
-//!   So one port can serve both, while a cluster changes from one to the other.
-//! - Connections keep what they began with: new files, or old ones that are out of order, break none.
+//! - The first byte of a connection shows whether it is TLS, so one port can serve both TLS and
+//!   plaintext while a cluster migrates.
+//! - Established connections are unaffected when the files change or become invalid.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -38,9 +38,9 @@ pub(crate) use stream::{ReadHalf, Stream};
 const HANDSHAKE: u8 = 0x16;
 /// How long a handshake may take once it has begun.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// So long before its certificate expires a node begins to warn, once a day.
+/// A node warns daily from this many days before its certificate expires.
 const WARNING_DAYS: u64 = 30;
 const WARNING_INTERVAL: Duration = Duration::from_secs(DAY_S);
 
@@ -64,7 +64,7 @@ struct Inner {
 }
 
 impl Tls {
-    /// Reads the files, and fails unless they fit each other.
+    /// Loads the files, and fails unless they match each other.
     pub(crate) fn load(settings: TlsSettings) -> Result<Self, ConfigError> {
         files::check_rights(&settings);
         let files = Files::read(&settings)?;
@@ -72,7 +72,7 @@ impl Tls {
         Ok(Self(Arc::new(Inner { settings, current, seen: Mutex::new(Some(files)) })))
     }
 
-    /// Reads the files anew when they change, and warns weeks before the certificate expires.
+    /// Reads the files again when they change, and warns weeks before the certificate expires.
     pub(crate) fn keep_fresh(&self) {
         drop(spawn(keep_fresh(self.clone())));
     }
@@ -82,8 +82,8 @@ impl Tls {
         self.0.settings.optional
     }
 
-    /// Shakes hands with who has connected, once that one begins. Without TLS it returns the connection as it is: to
-    /// be told so, if this port takes none.
+    /// Performs the server handshake if the client starts one. A plaintext connection is returned
+    /// as is, so it can be sent an error if TLS is required.
     pub(crate) async fn accept(&self, stream: TcpStream, port: Port) -> io::Result<Stream> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
@@ -107,7 +107,7 @@ impl Tls {
         Ok(Stream::Encrypted(Box::new(TlsStream::Server(stream))))
     }
 
-    /// Shakes hands with a node that was dialled.
+    /// Performs the client handshake with a peer.
     async fn connect(&self, stream: TcpStream) -> io::Result<Stream> {
         let connector = TlsConnector::from(Arc::clone(&self.current().dialled));
         let nobody = ServerName::from(stream.peer_addr()?.ip());
@@ -119,7 +119,7 @@ impl Tls {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads the files, and takes what they hold if it is new and in order. Returns nothing if it is old.
+    /// Reloads the files if they changed and are valid. Returns nothing if unchanged.
     fn look(&self) -> Option<Result<(), ConfigError>> {
         let settings = &self.0.settings;
         let mut seen = self.0.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -134,7 +134,7 @@ impl Tls {
         }))
     }
 
-    /// Returns how long this node's certificate is still believed.
+    /// Returns the remaining validity of this node's certificate.
     pub(crate) fn seconds_left(&self) -> u64 {
         self.current().expires_s.saturating_sub(files::now_s())
     }
@@ -145,7 +145,7 @@ impl Tls {
     }
 }
 
-/// Opens a client's connection: as it is, where this node has no certificate.
+/// Accepts a client's connection, in plaintext if this node has no certificate.
 pub(crate) async fn accept(tls: Option<&Tls>, stream: TcpStream) -> io::Result<Stream> {
     match tls {
         Some(tls) => tls.accept(stream, Port::Clients).await,

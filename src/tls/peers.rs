@@ -1,7 +1,7 @@
-//! Connections between nodes: both ends show a certificate that one of the CAs has signed for servers.
+//! Mutual TLS between nodes: both ends present a server certificate signed by a trusted CA.
 //!
-//! Which names are in it does not count: nodes move, and prove which one they are in the handshake that
-//! follows. A client's certificate is none for servers, so it does not open the port for nodes.
+//! Host names are not verified: nodes move, and prove their identity in the transport's handshake.
+//! A client certificate lacks server usage, so it does not open the peer port.
 
 use std::io;
 use std::pin::Pin;
@@ -26,7 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::stream::Stream;
 use super::{Port, Tls};
 
-/// Believes those who have a node's certificate.
+/// Verifies node certificates.
 #[derive(Debug)]
 pub(super) struct Members {
     roots: Arc<RootCertStore>,
@@ -204,7 +204,7 @@ fn halves(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> net::
     net::Stream { reader: Box::new(reader), writer: Box::new(writer) }
 }
 
-/// Whether the other end took a handshake for garbage, or answered it with some.
+/// Whether the error suggests that the other end does not speak TLS.
 fn speaks_no_tls(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match inner {
@@ -215,8 +215,8 @@ fn speaks_no_tls(error: &io::Error) -> bool {
     }
 }
 
-/// A stream whose handshake is made by whoever first reads it, within the time that it has for that:
-/// nobody else can be accepted while the listener waits.
+/// A stream whose handshake runs on first read, under the reader's timeout, so it does not block
+/// the accept loop.
 enum Opening {
     Shaking(BoxFuture<'static, io::Result<Stream>>),
     Open(Stream),

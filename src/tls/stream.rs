@@ -1,5 +1,5 @@
-//! A connection, with TLS or without: one type for both, so that what is above it is built once, and a
-//! plain one costs no more than a glance at which it is.
+//! One type for plaintext and TLS connections, so the code above it is compiled once and plaintext
+//! costs only a branch.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,27 +10,27 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 
-/// What is encrypted, over a plain one.
+/// A TLS stream over TCP.
 type Encrypted = Box<TlsStream<Stream>>;
 
 /// Both directions of a connection.
 #[derive(Debug)]
 pub(crate) enum Stream {
-    /// Anybody on the way can read it.
+    /// Plaintext.
     Plain(TcpStream),
-    /// Nobody can.
+    /// TLS.
     Encrypted(Encrypted),
 }
 
-/// What the other end says.
+/// The read half.
 #[derive(Debug)]
 pub(crate) enum ReadHalf {
     Plain(OwnedReadHalf),
-    /// The byte was looked at before its time.
+    /// With a byte that was peeked.
     Encrypted(tokio_io::ReadHalf<Encrypted>, Option<u8>),
 }
 
-/// What this end says.
+/// The write half.
 #[derive(Debug)]
 pub(crate) enum WriteHalf {
     Plain(OwnedWriteHalf),
@@ -38,7 +38,7 @@ pub(crate) enum WriteHalf {
 }
 
 impl Stream {
-    /// Returns whether everybody on the way can read it.
+    /// Returns whether it is unencrypted.
     pub(crate) fn is_plain(&self) -> bool {
         matches!(self, Self::Plain(_))
     }
@@ -59,7 +59,7 @@ impl Stream {
 }
 
 impl ReadHalf {
-    /// Looks whether there is a byte to read, which stays where it is. There is none at the end.
+    /// Peeks whether a byte is available. Returns false at end of input.
     pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let mut byte = [0];
         let mut buffer = ReadBuf::new(&mut byte);
@@ -109,7 +109,7 @@ impl AsyncRead for Stream {
     }
 }
 
-/// Has both kinds of a type write as what they hold does.
+/// Implements `AsyncWrite` by delegating to either variant.
 macro_rules! writes {
     ($type:ty) => {
         impl AsyncWrite for $type {

@@ -26,7 +26,7 @@ fn settings(cert: &Path, ca: &Path) -> TlsSettings {
     TlsSettings { key: cert.clone(), cert, ca, client_certs: false, optional: false }
 }
 
-/// Returns what a node of this folder goes by.
+/// Returns the TLS settings of a node in this folder.
 fn of(dir: &Path) -> TlsSettings {
     settings(&dir.join("a.pem"), &dir.join("ca.pem"))
 }
@@ -35,7 +35,7 @@ fn refusal(settings: TlsSettings) -> String {
     Tls::load(settings).expect_err("it cannot be used").to_string()
 }
 
-/// Has a peer greet another, and returns what that one heard.
+/// Sends a greeting between peers and returns what arrived.
 async fn greet(from: &dyn Net, to: &dyn Net) -> io::Result<[u8; 5]> {
     let mut listener = to.listen(&Address("127.0.0.1:0".to_owned())).await?;
     let address = listener.address();
@@ -43,7 +43,7 @@ async fn greet(from: &dyn Net, to: &dyn Net) -> io::Result<[u8; 5]> {
         let mut stream = from.connect(&address).await?;
         stream.writer.write_all(b"hello").await?;
         stream.writer.flush().await?;
-        // A refusal comes behind the handshake.
+        // A rejection arrives after the handshake.
         stream.reader.read_u8().await
     };
     let hear = async {
@@ -149,7 +149,7 @@ fn new_files_are_taken_and_broken_ones_are_not() {
     assert!(matches!(tls.look(), Some(Err(_))), "it is said");
     assert!(tls.look().is_none(), "once");
     assert!(Arc::ptr_eq(&before, &tls.current()), "what is broken is not taken");
-    // From one CA to the next: both are believed meanwhile.
+    // CA rotation: both are trusted in the meantime.
     make(own.path(), &["a", "--new-ca"]);
     assert!(matches!(tls.look(), Some(Ok(()))));
     assert!(!Arc::ptr_eq(&before, &tls.current()));

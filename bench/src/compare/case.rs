@@ -1,4 +1,4 @@
-//! The loads that servers are compared by.
+//! The workloads of a comparison.
 
 use crate::servers::Kind;
 use crate::target::Route;
@@ -6,7 +6,7 @@ use crate::wire::Protocol;
 
 /// Clients of a load that should keep servers busy.
 const MANY: usize = 64;
-/// The exponent by which the most wanted keys of real caches are wanted.
+/// The Zipf exponent typical of real caches.
 const ZIPF: f64 = 0.99;
 
 /// A token bucket, as rate limiters have it.
@@ -35,11 +35,11 @@ pub(crate) struct Case {
     pub(crate) command: Option<&'static [&'static str]>,
     pub(crate) reads: f64,
     pub(crate) zipf: Option<f64>,
-    /// Half of the requests a second that this other load had are due, whatever the servers do.
+    /// Run open-loop at half the throughput of this other case.
     pub(crate) half_of: Option<&'static str>,
 }
 
-/// What servers are asked by.
+/// The protocol family that a case uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     /// Our HTTP API, and the JSON gateway of etcd.
@@ -133,7 +133,7 @@ impl Case {
             Kind::Steadfast => true,
             Kind::Etcd => self.side == Side::Http,
             Kind::Bare => self.side == Side::Http && 1.0 <= self.reads,
-            // What is only written is kept; what is read, too, is measured as a cache that keeps nothing.
+            // Write-only cases use durable Redis; cases with reads use Redis without persistence.
             Kind::Redis => self.side == Side::Redis && self.reads <= 0.0,
             Kind::RedisAlone => self.side == Side::Redis && 0.0 < self.reads,
         }

@@ -1,8 +1,8 @@
 //! `steadfast bench compare`: servers side by side on one machine, with the same work.
 //!
-//! All of them run at once, and are measured in turns: whatever else the machine does, it does to all. A
-//! ratio is that of two loads that followed each other; the median of all rounds is told, and how far they
-//! were apart.
+//! All servers stay running and are measured in turns, so background noise affects them equally.
+//! Each ratio compares two consecutive measurements; the report gives the median and range over all
+//! rounds.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use crate::wire::{Protocol, Shape};
 
 pub(crate) mod case;
 
-/// What `--help` says first.
+/// The long help text.
 pub(crate) const HELP: &str = "\
 Measures this cluster beside other servers, all on this machine and with the same work.
 
@@ -48,7 +48,7 @@ pub(crate) fn help() -> String {
     format!("Loads:\n{}", list())
 }
 
-/// How long servers get into their stride before each measurement.
+/// Warm-up before each measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
 /// How long an answer may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,11 +87,11 @@ pub(crate) struct Flags {
     dir: PathBuf,
 }
 
-/// What came of a comparison.
+/// The result of a comparison.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison {
     pub(crate) version: &'static str,
-    /// It was ended before its time.
+    /// It was interrupted.
     pub(crate) interrupted: bool,
     pub(crate) disk: Disk,
     pub(crate) keys: u64,
@@ -118,7 +118,7 @@ pub(crate) struct Round {
     pub(crate) requests_per_second: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
-    /// Right answers, those of the warm-up included: what the servers took is for all of them.
+    /// Correct responses, including the warm-up, which the resource figures also cover.
     pub(crate) answers: u64,
     /// Of all servers together.
     pub(crate) cpu_s: f64,
@@ -187,7 +187,7 @@ impl Flags {
         let cases =
             cases.map_err(|error| BenchError::usage(error, format!("one of\n{}", list())))?;
         specs.retain(|spec| cases.iter().any(|case| case.is_for(spec.kind)));
-        // The same twice shows how much two measurements differ by chance.
+        // Naming the same servers twice shows the measurement noise.
         let names: Vec<_> = specs.iter().map(|spec| spec.name.clone()).collect();
         for (at, spec) in specs.iter_mut().enumerate() {
             let same = names[..at].iter().filter(|name| **name == spec.name).count();
@@ -252,7 +252,7 @@ impl RunningServers<'_> {
     ) -> Result<(), BenchError> {
         let rows = (0..self.rows.len()).filter(|row| self.rows[*row].load == case.name);
         let mut rows: Vec<_> = rows.collect();
-        // Who is first may find the disk busy with what was before, so all take turns at it.
+        // The first may find the disk still busy from the previous case, so the order rotates.
         let first = round as usize % rows.len();
         rows.rotate_left(first);
         for row in rows {
@@ -349,7 +349,7 @@ impl Row {
         )
     }
 
-    /// Returns how many times this is `other`, measured by measured: the median, and the range for rates.
+    /// Returns the per-round ratio to `other`: the median, and the range for rates.
     fn ratio(&self, other: &Self, width: usize) -> String {
         let quotients = |value: fn(&Round) -> f64| -> Vec<f64> {
             let pairs = self.rounds.iter().zip(&other.rounds);
@@ -391,7 +391,7 @@ impl Comparison {
         rounds.flat_map(|round| &round.failures).map(|(_, count)| count).sum()
     }
 
-    /// Returns what people read.
+    /// Renders it as text.
     pub(crate) fn to_text(&self) -> String {
         let rounds = self.rows.iter().map(|row| row.rounds.len()).max().unwrap_or_default();
         let latency = |us: f64| units::latency(units::whole(us * 1e3));

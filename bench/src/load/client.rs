@@ -1,4 +1,4 @@
-//! One client: its connections, and the requests that it waits for.
+//! One client: its connections and in-flight requests.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -16,12 +16,12 @@ use crate::wire::Asked;
 pub(super) struct Client {
     /// One connection to each server that it may ask.
     links: Vec<Link>,
-    /// The one of the batch.
+    /// The link of the current batch.
     pub(super) at: usize,
     /// The requests of the batch, and how much of them is sent.
     pub(super) out: Vec<u8>,
     sent: usize,
-    /// What is waited for, in the order in which it comes, and since when it was due.
+    /// The expected responses in order, with their due times.
     pub(super) asked: VecDeque<(Asked, Nanos)>,
     /// Writes that are answered, but not known to be on enough replicas.
     pub(super) held: Vec<Nanos>,

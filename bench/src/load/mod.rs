@@ -1,11 +1,10 @@
-//! Puts a load on servers, and measures how they answer.
+//! Runs a load against servers and measures their responses.
 //!
 //! ```text
-//!   mod       one load: threads, and what they saw, tick by tick
-//!   worker    a thread that plays many clients
-//!   client    one client: its connections, its batch of requests
-//!   pace      when requests are due
-//!   ear       waits for sockets and due requests
+//!   mod       one load: its threads, and their results per tick
+//!   worker    a thread that drives many clients
+//!   client    one client: its connections and its batch of requests
+//!   pace      when requests are due; polling
 //! ```
 
 use std::io;
@@ -37,14 +36,14 @@ use client::Client;
 use pace::Pace;
 use worker::{Plan, Worker};
 
-/// Between two looks at who leads what.
+/// Interval between routing refreshes.
 const ROUTES_INTERVAL: Nanos = SECOND;
 /// About so many points are in the plots of a load with a known length.
 const POINTS: u64 = 120;
 /// How many requests are sent together to fill servers, in the protocol that is made for that.
 const FILL_DEPTH: usize = 16;
 
-/// What is asked of servers.
+/// The definition of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     pub(crate) shape: Shape,
@@ -56,7 +55,7 @@ pub(crate) struct Load {
     pub(crate) choice: Choice,
     /// Which part of the requests are reads.
     pub(crate) reads: f64,
-    /// Requests a second, whatever the servers do. `None`: as many as they answer.
+    /// Open-loop requests per second. `None`: closed loop.
     pub(crate) rate: Option<f64>,
     pub(crate) warm_up: Duration,
     pub(crate) length: Length,
@@ -82,7 +81,7 @@ pub(crate) enum Length {
     Requests(u64),
 }
 
-/// What came of a load.
+/// The result of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) tally: Tally,
@@ -92,9 +91,9 @@ pub(crate) struct Outcome {
     /// How many processors this program kept busy, and its busiest thread.
     pub(crate) generator: f64,
     pub(crate) busiest: f64,
-    /// Which part of the machine was busy, whoever with.
+    /// The fraction of the machine that was busy, with any process.
     pub(crate) machine: f64,
-    /// Someone ended it before its time.
+    /// It was interrupted.
     pub(crate) is_cut: bool,
 }
 
@@ -111,7 +110,7 @@ pub(crate) struct Point {
 }
 
 impl Outcome {
-    /// Returns right answers a second.
+    /// Returns correct responses a second.
     pub(crate) fn rate(&self) -> f64 {
         self.tally.right() as f64 / clock::seconds(self.took.max(1))
     }
@@ -201,7 +200,7 @@ impl Load {
             let (end, ends) = mpsc::channel();
             for worker in workers {
                 let end = end.clone();
-                // Nobody but this function, which waits for it, could be gone.
+                // The receiver is this function, which outlives the thread.
                 scope.spawn(move || drop(end.send(worker.run())));
             }
             drop(end);
@@ -236,7 +235,7 @@ impl Load {
         })
     }
 
-    /// Returns how often is looked at what came of requests: for a good plot, and a line that lives.
+    /// Returns the sampling interval, for the plots and the live status line.
     fn tick(&self) -> Nanos {
         let Length::Time(time) = self.length else { return SECOND / 2 };
         let tick = clock::nanos(time) / POINTS / (100 * MILLISECOND) * (100 * MILLISECOND);
@@ -289,7 +288,7 @@ impl Load {
     }
 }
 
-/// Gathers what threads hand over at each tick.
+/// Collects the threads' counts at each tick.
 #[derive(Debug)]
 struct Gathering<'a> {
     gathered: &'a Mutex<Tally>,
@@ -318,7 +317,7 @@ impl<'a> Gathering<'a> {
         }
     }
 
-    /// Makes a point of what came since the last look, and learns anew who leads what.
+    /// Adds a point for the last interval, and refreshes the routing.
     fn look(&mut self, target: &Target, shape: &Shape, watch: &mut impl FnMut(&Point)) {
         let now = clock::now();
         let whole_ticks = (now - self.measured - self.tick / 2) / self.tick * self.tick;
@@ -357,7 +356,7 @@ impl<'a> Gathering<'a> {
 
 #[cfg(test)]
 mod tests {
-    //! Loads on a server of the test's own, which answers by the book unless told otherwise.
+    //! Runs loads against a mock server that can be told to misbehave.
 
     use std::collections::BTreeMap;
     use std::io::{Read, Write};
@@ -371,7 +370,7 @@ mod tests {
 
     type Store = Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>;
 
-    /// What a server does instead of answering by the book.
+    /// A misbehaviour of the mock server.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     enum Quirk {
         None,
@@ -548,7 +547,7 @@ mod tests {
             },
             &target,
         );
-        // Four clients wait, but all that was due in that second counts as late as it was.
+        // Only four clients wait, but every request due in that second counts with its full delay.
         let late = outcome.tally.writes.count_between(300 * MILLISECOND, u64::MAX / 2);
         assert_eq!((outcome.tally.right(), outcome.tally.wrong()), (240, 0));
         assert!(130 < late, "{late} were late");

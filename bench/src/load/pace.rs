@@ -1,16 +1,14 @@
-//! When requests are due.
+//! Request pacing, and polling for sockets and timers.
 //!
-//! In a closed loop a request is due as soon as its client is free. In an open loop requests are due at
-//! moments that the server has no say in, one after another, as those of many people are. Their latency
-//! counts from then, also while all clients wait for a server that stands still: otherwise the requests
-//! that it kept from being sent would be missing, and those are the slow ones ("coordinated omission").
+//! In a closed loop a request is due as soon as its client is free. In an open loop requests are
+//! due on a fixed schedule, and latency counts from the scheduled time even while all clients wait
+//! for a stalled server. Otherwise the slowest requests would be missing from the results
+//! (coordinated omission).
 //!
 //! ```text
 //!   begins         measured                         ends            ends + timeout
 //!     |---warm-up----|--- what is due here counts ----|--- late ones ----|  the rest was never sent
 //! ```
-//!
-//! Waits for connections, and for the moment when a request is due.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};

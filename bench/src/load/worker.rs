@@ -1,7 +1,7 @@
-//! A thread that plays many clients.
+//! A thread that drives many clients.
 //!
-//! Each answer costs the generator one read and one write: what a client asks next is sent at once. Nothing
-//! is allocated on the way, and the clock is read once for all answers that came together.
+//! Each response costs the generator one read and one write, because the next request is sent at
+//! once. The hot path does not allocate, and reads the clock once per batch of responses.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -22,14 +22,14 @@ use crate::target::Target;
 use crate::units;
 use crate::wire::{Asked, Garbage, Verdict, Wire, Wrong};
 
-/// How long a client rests whose connection broke, so that a dead server is not asked without pause.
+/// Back-off after a broken connection.
 const REST: Nanos = 100 * MILLISECOND;
 /// Events that are taken at once.
 const EVENTS: usize = 1_024;
 /// Bytes that are read at once.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What all threads of a load go by.
+/// The configuration shared by all threads of a load.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan<'a> {
     pub(super) target: &'a Target,
@@ -45,7 +45,7 @@ pub(super) struct Plan<'a> {
     /// Where what came of requests is gathered, at each tick.
     pub(super) gathered: &'a Mutex<Tally>,
     pub(super) tick: Nanos,
-    /// Someone wants it to end.
+    /// Set to interrupt the load.
     pub(super) stop: &'a AtomicBool,
 }
 
@@ -96,7 +96,7 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Carries out its part. Returns how much processor time that took.
+    /// Executes its part. Returns how much processor time that took.
     pub(super) fn run(mut self) -> io::Result<Nanos> {
         let mut events = Events::with_capacity(EVENTS);
         let mut next_tick = self.tick_after(clock::now());
@@ -135,7 +135,7 @@ impl<'a> Worker<'a> {
         (now - phase) / tick * tick + tick + phase
     }
 
-    /// Does what need not be done for each request.
+    /// Periodic housekeeping.
     fn look_after(&mut self, now: Nanos) {
         for id in 0..self.clients.len() {
             let client = &self.clients[id];
@@ -228,7 +228,7 @@ impl<'a> Worker<'a> {
         Ok(server.is_some())
     }
 
-    /// Attends to a connection on which something happened.
+    /// Handles an event on a connection.
     fn hear(&mut self, event: &Event) {
         if event.token() == TIMER {
             return;
@@ -287,8 +287,8 @@ impl<'a> Worker<'a> {
         (self.buffer, self.plain) = (buffer, plain);
     }
 
-    /// Takes the answers among received bytes. Returns whether they were the last that the client waits
-    /// for. `is_last`: the server has closed the connection behind them.
+    /// Parses the received responses. Returns whether the batch is complete. `is_last`: the server
+    /// closed the connection after them.
     fn judge(&mut self, id: usize, fresh: &[u8], is_last: bool, now: Nanos) -> Result<bool, Wrong> {
         let client = &mut self.clients[id];
         let wire = &self.plan.wires[client.server()];
@@ -327,7 +327,7 @@ impl<'a> Worker<'a> {
         Ok(true)
     }
 
-    /// Counts all that a client waits for as failed, and lets it begin anew after a rest.
+    /// Counts all that a client waits for as failed, and lets it begin again after a rest.
     fn fail(&mut self, id: usize, wrong: &Wrong, now: Nanos) {
         let client = &mut self.clients[id];
         // What went wrong behind the last answer is one failure, too.

@@ -1,9 +1,8 @@
-//! What came of a load, for people, for programs, and as a page.
+//! The results of a load, as text, JSON and HTML.
 //!
 //! ```text
-//!   mod    the facts, and a table of them
-//!   page   one HTML page, with plots
-//!   plot   a plot, as SVG
+//!   mod    the results, as JSON and as a table
+//!   page   one HTML page, with SVG plots
 //! ```
 
 use std::fmt::Write;
@@ -21,21 +20,21 @@ use crate::wire::Protocol;
 
 pub(crate) mod page;
 
-/// A thread that was busy for so much of the time may have been what kept the servers waiting.
+/// A generator thread busier than this may have been the bottleneck.
 const BUSY_MAX: f64 = 0.9;
-/// Steps of the curve from one halving of the rest to the next.
+/// Points of the latency curve per halving of the tail.
 const CURVE_STEPS: u32 = 5;
 /// The quantiles that are told.
 const QUANTILES: [f64; 6] = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0];
 
-/// What came of a load.
+/// The result of a load.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) version: &'static str,
     pub(crate) load: Asked,
     /// From the end of the warm-up to the last answer.
     pub(crate) seconds: f64,
-    /// It was ended before its time.
+    /// It was interrupted.
     pub(crate) interrupted: bool,
     pub(crate) reads: Latencies,
     pub(crate) writes: Latencies,
@@ -68,7 +67,7 @@ pub(crate) struct Asked {
     pub(crate) warm_up_s: f64,
 }
 
-/// Right answers of a kind.
+/// Correct responses of a kind.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Latencies {
     pub(crate) count: u64,
@@ -102,7 +101,7 @@ pub(crate) struct Generator {
     pub(crate) processors: f64,
     /// How busy its busiest thread was. Near 1 the servers may have waited for it.
     pub(crate) busiest_thread: f64,
-    /// How many processors this machine has, and which part of them was busy, whoever with.
+    /// The machine's processor count, and the fraction that was busy with any process.
     pub(crate) machine_processors: usize,
     pub(crate) machine_busy: f64,
 }
@@ -111,7 +110,7 @@ impl Latencies {
     fn new(latencies: &Histogram<u64>, seconds: f64) -> Self {
         let at = |quantile| Quantile { quantile, us: us(latencies.value_at_quantile(quantile)) };
         let steps = latencies.iter_quantiles(CURVE_STEPS);
-        // The slowest one has no place where nines take the same room.
+        // The maximum has no position on a scale of nines.
         let steps = steps.take_while(|it| it.quantile_iterated_to() < 1.0);
         let step = |it: IterationValue<u64>| Quantile {
             quantile: it.quantile_iterated_to(),
@@ -171,7 +170,7 @@ impl Report {
         self.failures.iter().map(|failure| failure.count).sum()
     }
 
-    /// Returns what people read.
+    /// Renders it as text.
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!("{}\n\n", self.load.to_text());
         text += &format!("{:<7} {:>12}", "", "requests/s");

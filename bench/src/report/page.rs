@@ -1,6 +1,4 @@
-//! A report as one HTML page that needs nothing else.
-//!
-//! Plots as SVG: lines over a linear or a logarithmic scale, with round numbers at their axes.
+//! The report as one self-contained HTML page, with SVG line plots.
 
 use std::fmt::Write;
 

@@ -1,13 +1,12 @@
-//! Servers to measure, started for it on this machine: ours, and those of others.
+//! Starts the servers under test on this machine: steadfast, etcd and Redis.
 //!
 //! ```text
-//!   mod        a fleet: servers that belong together, and where they listen
+//!   mod        a fleet (one cluster of servers) and its specification
 //!   start      how each kind is started, with equal durability
-//!   spec       what is typed to have one: steadfast:shards=1
-//!   process    a process, and the directory of all
+//!   process    child processes and their temporary directory
 //! ```
 //!
-//! What is typed to have servers: `etcd`, `steadfast:shards=1,nodes=1`.
+//! A [`Spec`] names them on the command line: `etcd`, `steadfast:shards=1,nodes=1`.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
@@ -32,9 +31,9 @@ mod start;
 
 /// How long servers may take until they are ready.
 const PATIENCE: Nanos = 60 * SECOND;
-/// Time between two looks at them.
+/// Polling interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// Where ports are looked for: below those that the system gives to connections.
+/// The port range, below the ephemeral ports.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// Kinds of file systems that keep nothing on a disk: tmpfs and ramfs.
 const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
@@ -43,7 +42,7 @@ const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 #[derive(Debug)]
 pub(crate) struct Site<'a> {
     scratch: Scratch,
-    /// Someone wants it all to end.
+    /// Set to interrupt everything.
     pub(crate) stop: &'a AtomicBool,
 }
 
@@ -61,7 +60,7 @@ pub(crate) struct Fleet {
 #[derive(Clone, Debug)]
 struct Listener {
     protocol: Protocol,
-    /// The way that clients take who come here. `None`: any.
+    /// The routing that clients of this listener use. `None`: any.
     route: Option<Route>,
     endpoints: Vec<Endpoint>,
 }
@@ -120,7 +119,7 @@ impl<'a> Site<'a> {
         self.scratch.path.join(name.replace([' ', '/', ':', ','], "-"))
     }
 
-    /// Waits until `look` returns something. Fails when a server ends, or when it takes too long.
+    /// Polls until `look` returns something. Fails if a server exits, or on timeout.
     fn until<T>(
         &self,
         servers: &mut [Server],
@@ -148,7 +147,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Fails if someone wants it all to end.
+    /// Fails if interrupted.
     pub(crate) fn go_on(&self) -> Result<(), BenchError> {
         if self.stop.load(Ordering::Relaxed) {
             let next = "start it again; all servers that were started for it are ended";
@@ -218,13 +217,13 @@ impl Fleet {
         metrics.sum()
     }
 
-    /// Ends a server in order, starts it again as it was, and returns how long that took until it was ready.
+    /// Restarts a server gracefully and returns how long it took to be ready.
     pub(crate) fn restart(&mut self, site: &Site<'_>) -> Result<Nanos, BenchError> {
         start::again(self, site)
     }
 }
 
-/// Returns the first of so many ports in a row that nobody has.
+/// Returns the first of this many ports in a row that nobody has.
 fn ports(count: u16) -> Result<u16, BenchError> {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let mut random = rand::rng();

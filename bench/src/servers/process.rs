@@ -1,11 +1,11 @@
-//! A server's process. It ends with this program, however that ends.
+//! A server's child process, which dies with this program.
 //!
 //! ```text
 //!   steadfast-bench -- hold -- becomes the server, after it has asked the system to kill it with its parent
 //!                   +- scratch  makes the directory, and removes it once its standard input closes
 //! ```
 //!
-//! So nothing is left behind by an error, a signal or `kill -9`, and none of them needs code of its own.
+//! So errors, signals and `kill -9` leave nothing behind and need no cleanup code.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -60,7 +60,7 @@ pub(crate) struct Scratch {
 }
 
 impl Start {
-    /// Returns where the server's words go.
+    /// Returns the path of the server's log.
     fn log(&self) -> PathBuf {
         self.folder.join("log")
     }
@@ -116,7 +116,7 @@ impl Server {
         Some(BenchError::unexpected(what, "see whether it runs by itself, then try again"))
     }
 
-    /// Has it end in order, and waits for that.
+    /// Stops it gracefully and waits.
     pub(crate) fn stop(&mut self) -> io::Result<()> {
         kill_process(Pid::from_child(&self.child), Signal::TERM)?;
         self.child.wait().map(drop)
@@ -131,7 +131,7 @@ impl Drop for Server {
     }
 }
 
-/// Becomes a program that dies with process `parent`. Returns why it did not.
+/// Execs a program that dies with process `parent`. Returns only on error.
 pub(crate) fn hold(parent: i32, program: &[OsString]) -> BenchError {
     let [program, arguments @ ..] = program else {
         return BenchError::usage("there is no program", "this is for steadfast bench alone");
@@ -193,7 +193,7 @@ pub(crate) fn scratch(parent: &OsStr) -> Result<(), BenchError> {
     let mut said = io::stdout().lock();
     let line = [path.as_os_str().as_bytes(), b"\n"].concat();
     if said.write_all(&line).and_then(|()| said.flush()).is_ok() {
-        // Nothing is ever sent; whatever this returns, the other end is gone.
+        // Nothing is ever sent, so any result means that the parent is gone.
         drop(io::stdin().lock().read_to_end(&mut Vec::new()));
     }
     for _ in 1..ATTEMPTS {

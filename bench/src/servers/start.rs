@@ -1,5 +1,5 @@
-//! How servers are started: as their makers tell to, on loopback, and so that a write is on the disks of two of
-//! three before it is acknowledged.
+//! Starts each kind of server as its documentation recommends, on loopback, with a write durable on
+//! two of three nodes before it is acknowledged.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::target::{Endpoint, Route, read_tls};
 use crate::wire::Protocol;
 use crate::{machine, units};
 
-/// Starts nodes of ours, founds their cluster, and waits until leaders are where they are meant to be.
+/// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
 pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     let program =
         program(spec, "steadfast", "build it, or name it by --with steadfast:binary=PATH")?;
@@ -48,7 +48,7 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
         let mut arguments = words(&["start", "--http", &http[node], "--peer", &peer[node]]);
         arguments.extend([OsString::from("--data"), folder.join("data").into()]);
         let mut environment: Vec<_> =
-            // By variables: a script can take them away for a release that does not know them.
+            // As variables, so a wrapper script can drop those that an older release does not know.
             vec![
                 ("STEADFAST_REDIS".to_owned(), redis[node].clone()),
                 ("STEADFAST_REDIS_CLUSTER".to_owned(), cluster[node].clone()),
@@ -80,7 +80,7 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
     Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
 }
 
-/// Returns an error as long as leaders are still on their way to the nodes that should lead.
+/// Returns an error until leadership is balanced.
 fn settled(node: &Endpoint, shards: u32) -> Result<(), String> {
     let routing = node.ask("/v1/routing", None, "")?;
     let routing: Routing = serde_json::from_slice(&routing).map_err(|error| error.to_string())?;
@@ -189,7 +189,7 @@ pub(super) fn bare(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     Ok(Fleet { name, kind: spec.kind, servers, doors })
 }
 
-/// Ends the last server of a fleet of ours in order, and starts it again.
+/// Gracefully restarts the last server of a steadfast fleet.
 pub(super) fn again(fleet: &mut Fleet, site: &Site<'_>) -> Result<Nanos, BenchError> {
     let none = || BenchError::usage("only nodes of steadfast are started again", "see --help");
     let endpoint = fleet.doors.first().and_then(|door| door.endpoints.last()).cloned();

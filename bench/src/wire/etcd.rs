@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::{Answer, Asked, Garbage, Template, Verdict, Wrong, http};
 use crate::keys::{DIGITS, Digits, PREFIX};
 
-/// The digits of a key in base64. What stands before them fills whole groups, so they are apart.
+/// A key's digits in base64. The prefix fills whole groups, so they encode independently.
 const ENCODED: usize = 16;
 const _: () = assert!(PREFIX.len().is_multiple_of(3) && DIGITS.div_ceil(3) * 4 == ENCODED);
 

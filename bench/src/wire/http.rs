@@ -1,4 +1,4 @@
-//! HTTP/1.1, as much of it as answers need, and the requests of our own API.
+//! A minimal HTTP/1.1 response parser, and the requests of our API.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use steadfast_cli::api::problem::code;
 use super::{Answer, Asked, Garbage, Template, Verdict, Wrong, line_end};
 use crate::keys::{DIGITS, Digits, PREFIX};
 
-/// Most bytes of the head of an answer.
+/// Maximum bytes of the head of an answer.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// What reads are counted as that found something else.

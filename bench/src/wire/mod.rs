@@ -1,4 +1,4 @@
-//! Requests from prepared bytes, and the least that tells right answers from wrong ones.
+//! Request templates and minimal response validation.
 //!
 //! ```text
 //!   http    our own API: PUT and GET /v1/kv/{key}
@@ -6,9 +6,9 @@
 //!   redis   SET and GET, and WAIT behind writes if asked
 //! ```
 //!
-//! A request is copied from a template whose key and beginning of the value are then written over. The
-//! value of a key is its ten digits and then always the same letters, as many as asked for: so an answer
-//! that belongs to another key, or lacks a byte, is told from the right one.
+//! A request is copied from a template, then its key and the start of its value are overwritten. A
+//! key's value is its ten digits followed by fixed filler, so a truncated value or one of another
+//! key is detected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +87,7 @@ struct Value {
     bytes: usize,
 }
 
-/// What is waited for.
+/// The expected response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
     /// The answer to the greeting.
@@ -210,7 +210,7 @@ impl Wire {
 
 impl Value {
     fn new(bytes: usize, is_encoded: bool) -> Self {
-        // Any letters will do that are not all the same, for what is compressed on its way.
+        // Any varied filler will do; it must not compress trivially.
         let letters = b"steadfast0bench1measures2what3servers4do5".iter().copied().cycle();
         let plain: Vec<u8> = letters.take(bytes).collect();
         let joint = [DIGITS, DIGITS + 1].map(|at| plain.get(at).copied().unwrap_or_default());

@@ -32,7 +32,7 @@ pub const FORMAT: u32 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Line {
-    /// Of the first line: what the lines are.
+    /// Only on the first line: the manifest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export: Option<Manifest>,
     /// The key, where it is text.
@@ -50,26 +50,25 @@ pub struct Line {
     /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream`, `zset` or `MBbloom--`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// Its items: of a hash fields and values by turns, of a sorted set members and scores.
+    /// Its items: alternating fields and values for a hash, members and scores for a sorted set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub items: Option<Vec<Word>>,
     /// When the fields of a hash expire, in Unix milliseconds: a number for each, and 0 for one that does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields_expire_at_ms: Option<Vec<u64>>,
-    /// Whether they come to those of the line before, which has the same key.
+    /// Whether the items continue the previous line, which has the same key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub more: bool,
-    /// What was left of its time to live as of the export. An import goes by it only where
-    /// `expires_at_ms` is missing.
+    /// The remaining TTL at export time. An import uses it only if `expires_at_ms` is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// When it expires, in Unix milliseconds by the clock of the node that exported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
-    /// What leads on from here, with the keys of all lines before it.
+    /// The cursor to resume from, which also counts the keys so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// Of the last line: that this is all.
+    /// Only on the last line: the end mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,
 }
@@ -85,7 +84,7 @@ pub struct Manifest {
     /// The version of the node that wrote them.
     #[serde(default)]
     pub version: String,
-    /// When it began to, in Unix milliseconds by its clock.
+    /// When the export began, in Unix milliseconds by that node's clock.
     #[serde(default)]
     pub at_ms: u64,
     /// How old the first page was at most, if it was stale.
@@ -100,7 +99,7 @@ pub struct Manifest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct End {
-    /// How many keys there are in all lines, those before a cursor that led on included.
+    /// The total number of keys, including those before a resumed cursor.
     pub keys: u64,
 }
 

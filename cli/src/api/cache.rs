@@ -1,4 +1,4 @@
-//! How a cluster does as a cache.
+//! Cache statistics.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Founding a cluster and looking at it.
+//! Cluster bootstrap and status.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,9 +18,9 @@ pub struct InitRequest {
     pub replicas: u32,
 }
 
-/// Shards of a new cluster when nobody says.
+/// Shards of a new cluster by default.
 pub const SHARDS_DEFAULT: u32 = 6;
-/// Replicas of each of its shards when nobody says.
+/// Replicas of each of its shards by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
 
 fn shards_default() -> u32 {
@@ -119,14 +119,14 @@ pub struct NodeView {
     pub unreachable: Option<Unreachable>,
 }
 
-/// Age up to which a sign of life counts: nodes hear of each other every second.
+/// How long a heartbeat counts as recent. Nodes exchange one every second.
 const HEARD_MS_MAX: u64 = 3_000;
-/// What was heard so shortly after a connection broke may have been on its way before.
+/// A message received this soon after a connection broke may have been in flight already.
 const TAIL_MS_MAX: u64 = 100;
 
 impl NodeView {
-    /// Whether the node that says so is in touch with this one: it has heard of it just now, and since it last
-    /// failed to reach it. Where a process has died that fails at once.
+    /// Whether the reporting node is in contact with this one: it heard from it recently, and after
+    /// its last failed attempt to connect. That attempt fails at once if the process is dead.
     pub fn is_heard(&self) -> bool {
         let failing_ms = self.unreachable.as_ref().map_or(u64::MAX, |it| it.for_ms);
         let heard = self.heard_ms_ago.filter(|ms| *ms <= HEARD_MS_MAX);

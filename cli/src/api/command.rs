@@ -1,4 +1,4 @@
-//! `POST /v1/command`: any operation on data, in the words of its command, such as
+//! `POST /v1/command`: any data operation as a Redis-style command, such as
 //! `["EXPIRE", "session/7", 1800]`.
 
 use std::borrow::Cow;
@@ -25,8 +25,8 @@ pub struct CommandAnswer {
     pub result: Word,
 }
 
-/// Part of a command or of its answer. In JSON a string, a number, null or a list; bytes that are no text
-/// are `{"base64url": "..."}`.
+/// An element of a command or its reply. In JSON a string, a number, null or a list; non-UTF-8
+/// bytes are `{"base64url": "..."}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Word {
@@ -36,7 +36,7 @@ pub enum Word {
     Integer(i64),
     /// A text.
     Text(String),
-    /// Bytes that are no text.
+    /// Bytes that are not UTF-8.
     Bytes {
         /// Their base64url.
         base64url: String,
@@ -74,7 +74,7 @@ impl Word {
     }
 }
 
-/// Any JSON: programs that make clients know no type that holds itself.
+/// Described as any JSON, because client generators do not support recursive types.
 impl JsonSchema for Word {
     fn inline_schema() -> bool {
         true

@@ -12,7 +12,7 @@ pub struct NoDuration {
 
 /// Reads a duration, in milliseconds.
 ///
-/// One number and one unit, nothing else: what two readers could read differently is refused.
+/// Exactly one number and one unit: anything ambiguous is rejected.
 pub fn parse_ms(text: &str) -> Result<u64, NoDuration> {
     let refuse = || NoDuration { text: text.chars().take(40).collect() };
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -28,7 +28,7 @@ pub fn parse_ms(text: &str) -> Result<u64, NoDuration> {
     number.parse().ok().and_then(|n: u64| n.checked_mul(unit_ms)).ok_or_else(refuse)
 }
 
-/// Writes a duration in the largest unit that loses nothing. Not in days: earlier servers know none.
+/// Formats a duration in the largest exact unit. Not in days, which older servers do not accept.
 pub fn format_ms(ms: u64) -> String {
     let units = [(3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     match units.iter().find(|(unit_ms, _)| ms > 0 && ms.is_multiple_of(*unit_ms)) {

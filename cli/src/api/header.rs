@@ -20,9 +20,9 @@ pub const STALENESS_MS: &str = "steadfast-staleness-ms";
 pub const MAP_EPOCH: &str = "steadfast-map-epoch";
 /// The key's revision, as a decimal number.
 pub const REVISION: &str = "steadfast-revision";
-/// What is left of the key's time to live, in milliseconds.
+/// The remaining time to live, in milliseconds.
 pub const EXPIRES_IN: &str = "steadfast-expires-in";
-/// What a value must be stored by, as `If-Match`, by one who was asked to fetch it.
+/// The lease: the client that fetches the value must store it with this as `If-Match`.
 pub const LEASE: &str = "steadfast-lease";
 /// For how long a value has been stale, in milliseconds.
 pub const STALE_MS: &str = "steadfast-stale-ms";
@@ -34,5 +34,5 @@ pub const BATCH_FAILED: &str = "steadfast-batch-failed";
 pub const ROUTE: &str = "steadfast-route";
 /// How long an answer took.
 pub const SERVER_TIMING: &str = "server-timing";
-/// How many lines of an import are certainly done with, where it stopped.
+/// How many lines of a failed import were definitely processed.
 pub const IMPORT_LINES: &str = "steadfast-import-lines";

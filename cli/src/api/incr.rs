@@ -1,4 +1,4 @@
-//! `POST /v1/incr/{key}`: a number that the cluster counts.
+//! `POST /v1/incr/{key}`: atomic counters.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

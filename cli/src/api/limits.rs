@@ -1,4 +1,4 @@
-//! The bounds that a client can meet.
+//! The limits that apply to clients.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::number::Exact;
 
-/// Most keys in one page, and how many there are by default.
+/// Maximum keys in one page, and how many there are by default.
 pub const PAGE_MAX: u32 = 1_000;
 
 /// A page of a list.

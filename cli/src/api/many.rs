@@ -1,7 +1,7 @@
 //! `POST /v1/mget` and `POST /v1/batch`: many keys at once, wherever they are.
 //!
-//! Each item is carried out by itself and has an answer of its own; the answer to the whole is 200
-//! also where some of them failed.
+//! Each item is executed independently and has its own result; the response is 200 even if some
+//! items failed.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,9 +14,9 @@ use super::schema::{BASE64URL, one_of_each};
 
 /// Where many keys are read.
 pub const MGET_PATH: &str = "/v1/mget";
-/// Where many operations are carried out.
+/// Where many operations are executed.
 pub const BATCH_PATH: &str = "/v1/batch";
-/// Most items of one request.
+/// Maximum items of one request.
 pub const ITEMS_MAX: usize = 1_000;
 
 /// Which keys to read: either of the two.

@@ -1,4 +1,4 @@
-//! Nodes that come, go and take each other's place, and what operators asked for before.
+//! Membership changes and their history.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -29,9 +29,9 @@ pub mod watch;
 
 use std::time::Duration;
 
-/// Time for a read that names none.
+/// The default read timeout.
 pub const READ_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
-/// Time for a write that names none.
+/// The default write timeout.
 pub const WRITE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Longest key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1 << 10;

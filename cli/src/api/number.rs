@@ -1,7 +1,7 @@
-//! Numbers of 64 bits in JSON.
+//! 64-bit integers in JSON.
 //!
-//! Many readers of JSON take every number for a double and lose digits beyond 2^53. So they are
-//! written as strings, and read as either.
+//! Many JSON parsers use doubles and lose digits beyond 2^53, so these are written as strings and
+//! accepted as either.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display};

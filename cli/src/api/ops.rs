@@ -1,7 +1,7 @@
-//! What can be done to a key, as a part of something larger.
+//! Key operations inside batches and transactions.
 //!
-//! Keys and values are text where they are text: `"key": "cart/42"`. Where they are other bytes, their
-//! base64url stands under another name: `"key64": "_w"`, `"value64": "AAE"`.
+//! Keys and values that are UTF-8 are plain strings: `"key": "cart/42"`. Other bytes use base64url
+//! under another name: `"key64": "_w"`, `"value64": "AAE"`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -34,8 +34,8 @@ impl Op {
         Self::Get(GetOp { key, key64 })
     }
 
-    /// Returns one that stores a value, which lives for a [`Duration`](std::time::Duration), or for ever:
-    /// `None`.
+    /// Returns one that stores a value, which lives for a [`Duration`](std::time::Duration), or
+    /// forever: `None`.
     pub fn put(key: &[u8], value: &[u8], ttl: impl Into<Ttl>) -> Self {
         let (key, key64) = text_or_base64(key);
         let (value, value64) = text_or_base64(value);
@@ -66,7 +66,7 @@ impl Op {
     }
 }
 
-/// Returns bytes under one of the two names that they can have.
+/// Returns bytes as a pair of JSON fields: text if they are UTF-8, otherwise base64url.
 pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match shown(bytes) {
         Shown::Text(text) => (Some(text), None),

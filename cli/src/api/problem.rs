@@ -14,15 +14,15 @@ pub mod code {
     pub const NO_SUCH_SHARD: &str = "no-such-shard";
     /// There is no such node.
     pub const NO_SUCH_NODE: &str = "no-such-node";
-    /// There is no such operation, or nobody remembers it.
+    /// There is no such operation, or it is no longer in the history.
     pub const NO_SUCH_OPERATION: &str = "no-such-operation";
-    /// A shard could lose its majority, or a replica would have no place.
+    /// A shard could lose its quorum, or a replica could not be placed.
     pub const UNSAFE_CHANGE: &str = "unsafe-change";
     /// The cluster has changed since a plan was made.
     pub const PLAN_OUTDATED: &str = "plan-outdated";
-    /// A cluster is founded in part, and the same request goes on.
+    /// Bootstrap is incomplete; repeating the request resumes it.
     pub const INIT_UNFINISHED: &str = "init-unfinished";
-    /// What was named is not there, and everything else is in order.
+    /// The codes for something that does not exist.
     pub const NOT_FOUND: [&str; 4] =
         [KEY_NOT_FOUND, NO_SUCH_SHARD, NO_SUCH_NODE, NO_SUCH_OPERATION];
     /// The condition of a write did not hold.
@@ -33,7 +33,7 @@ pub mod code {
     pub const PAST_BOUND: &str = "past-bound";
     /// The sum would not fit into 64 bits.
     pub const OVERFLOW: &str = "overflow";
-    /// There is no such operation, or its words are wrong.
+    /// The command is unknown, or its arguments are wrong.
     pub const BAD_COMMAND: &str = "bad-command";
     /// An operation does not fit what its key holds.
     pub const COMMAND_FAILED: &str = "command-failed";
@@ -41,7 +41,7 @@ pub mod code {
     pub const WRONG_TYPE: &str = "wrong-type";
     /// The keys of a transaction are in several slots.
     pub const CROSS_SLOT: &str = "cross-slot";
-    /// Nothing was done, for what the key holds: the request's own conditions did not hold.
+    /// The codes for an increment that was rejected because of the key's value.
     pub const UNCOUNTED: [&str; 5] =
         [NOT_A_NUMBER, PAST_BOUND, OVERFLOW, COMMAND_FAILED, WRONG_TYPE];
     /// The key cannot be sent in a path.
@@ -54,11 +54,11 @@ pub mod code {
     pub const NOT_READY: &str = "not-ready";
     /// The node that was asked cannot take the request, and another may.
     pub const ELSEWHERE: [&str; 4] = [NOT_LED_HERE, "stopping", "halted", NO_CLUSTER];
-    /// A value found no room in the answer, and will in another.
+    /// A value did not fit in the response; request it again.
     pub const RESPONSE_FULL: &str = "response-full";
-    /// No node answered. Clients say so themselves, of items whose part of a request was lost.
+    /// No node responded. Set by clients, for items whose part of a request was lost.
     pub const NO_ANSWER: &str = "no-answer";
-    /// Nobody knows what became of a write.
+    /// The write's outcome is unknown.
     pub const OUTCOME_UNKNOWN: &str = "outcome-unknown";
 }
 

@@ -1,4 +1,4 @@
-//! Where keys are and who leads them, for clients that find the way themselves.
+//! The slot map and shard leaders, for client-side routing.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! What the described types say beyond their shapes: texts that are base64url or durations, and
-//! fields of which one is wanted. Servers refuse all else.
+//! Schema constraints beyond the types' shapes: base64url and duration patterns, and mutually
+//! exclusive fields. Servers enforce them.
 
 use schemars::Schema;
 use serde_json::{Map, Value, json};
@@ -13,9 +13,9 @@ pub const BASE64URL_OR_NONE: &str = "^(([A-Za-z0-9_-]{4})*([A-Za-z0-9_-][AQgw](=
 /// How durations are written. Servers take up to a hundred years.
 pub const DURATION: &str = "^0*[1-9][0-9]{0,12}(ms|s|m|h|d)$";
 
-/// Says that of each of these groups exactly one field has a value.
+/// Reports that of each of these groups exactly one field has a value.
 ///
-/// With conditions, since programs that make clients take alternatives for types of their own.
+/// Expressed with conditionals, because client generators turn alternatives into separate types.
 pub(super) fn one_of_each(groups: &[&[&str]]) -> Value {
     groups.iter().map(|fields| one_of(fields)).collect()
 }

@@ -1,6 +1,6 @@
 //! Slots: what keys hash to, exactly as in Redis Cluster.
 
-/// How many slots there are. Fixed for ever.
+/// How many slots there are. Fixed forever.
 pub const COUNT: u16 = 16_384;
 
 /// Returns the slot of `key`: CRC16/XMODEM of the key, or of the first non-empty `{tag}` in it, so

@@ -1,4 +1,4 @@
-//! How long keys live.
+//! Time to live.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ impl From<Duration> for Ttl {
     }
 }
 
-/// `None`, and milliseconds, which programs for version 0.1 have. That there is no other `Option` here is
-/// what tells the compiler the type of a bare `None`.
+/// Accepts `None`, and milliseconds as in version 0.1. Being the only `Option` impl lets the
+/// compiler infer a bare `None`.
 impl From<Option<u64>> for Ttl {
     fn from(ms: Option<u64>) -> Self {
         Self(ms.map(Duration::from_millis))

@@ -1,4 +1,4 @@
-//! `POST /v1/txn`: several keys of one slot, all or nothing.
+//! `POST /v1/txn`: an atomic transaction on keys of one slot.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use super::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Where transactions are sent.
 pub const PATH: &str = "/v1/txn";
-/// Most conditions and operations of one transaction.
+/// Maximum conditions and operations of one transaction.
 pub const ITEMS_MAX: usize = 1_000;
 
 /// Several operations, all of which take effect or none.

@@ -19,7 +19,7 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a piece of an export: longer than a node tries to get it.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// An export on its way.
+/// An export in progress.
 #[derive(Debug)]
 pub struct Export {
     response: reqwest::Response,
@@ -27,13 +27,13 @@ pub struct Export {
 }
 
 impl Client {
-    /// Begins an export of the keys with this prefix, or goes on after a cursor. What comes are lines,
-    /// cut anywhere; `timeout` bounds each page and the wait for each piece.
+    /// Starts exporting the keys with this prefix, or resumes after a cursor. Chunks may split
+    /// lines; `timeout` applies to each page and each chunk.
     pub async fn export(&self, prefix: &[u8], cursor: Option<&str>) -> Result<Export, ClientError> {
         self.export_as(prefix, cursor, Consistency::Linearizable).await
     }
 
-    /// The same, of pages that promise as much as `consistency` says.
+    /// The same, with a consistency level for the pages.
     pub async fn export_as(
         &self,
         prefix: &[u8],
@@ -114,8 +114,7 @@ impl Export {
         self.response.headers().get(header::STALENESS_MS)?.to_str().ok()?.parse().ok()
     }
 
-    /// Returns the next piece, or nothing at the end. An end without the end mark is none: the export
-    /// was cut.
+    /// Returns the next chunk, or `None` at the end. Without the end mark the export is truncated.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         let waiting = timeout(PIECE_TIMEOUT, self.response.chunk());
         let chunk = waiting.await.map_err(|_elapsed| silent(&self.endpoint))?;

@@ -1,5 +1,5 @@
-//! Values that are computed where the cluster has none: by one caller of all, and never from what a later delete has
-//! made old.
+//! Get-or-compute with stampede protection: one caller computes a missing value, and a value
+//! computed before a delete is never stored.
 
 use std::time::Duration;
 
@@ -11,31 +11,31 @@ use super::{Call, Client, ClientError, push_parameter};
 use crate::api::duration::format_ms;
 use crate::api::{header, key};
 
-/// How long others wait for the value that one computes, before they are told that there is none.
+/// How long other callers wait for the one that computes the value.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// How long computed values are good for. Others add to [`Caching::fresh_for`] what they need.
+/// Freshness limits for computed values. Start from [`Caching::fresh_for`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caching {
     /// For how long a value is fresh.
     pub fresh: Duration,
-    /// For how long after that it will do while somebody computes a new one.
+    /// How long after that it may be served while being recomputed.
     pub stale_while_revalidate: Duration,
-    /// For how long after that it will do if nobody can.
+    /// How long after that it may be served if recomputing fails.
     pub stale_if_error: Duration,
     /// How long it may take to compute. Then another caller may.
     pub lease: Duration,
 }
 
-/// What there is, for one who can compute a value.
+/// The result of a read that may grant a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leased {
-    /// The value, if there is one, and where the answer comes from.
+    /// The value, if there is one, and the response metadata.
     pub read: Read,
     /// For how long the value has been stale, if it is.
     pub stale_for: Option<Duration>,
-    /// The caller is to compute a value, and to store it with this as [`Condition::EtagIs`]. `None`, and no value:
-    /// another was to, and did not come to an end.
+    /// If set, the caller should compute the value and store it with this as [`Condition::EtagIs`].
+    /// `None` without a value: the lease holder did not finish.
     pub lease: Option<String>,
 }
 
@@ -51,7 +51,7 @@ pub enum ComputeError<E> {
 }
 
 impl Caching {
-    /// Returns that of values which are fresh for so long, and of no use after that.
+    /// Returns limits for values that are fresh for this long and never served stale.
     pub fn fresh_for(fresh: Duration) -> Self {
         let none = Duration::ZERO;
         Self { fresh, stale_while_revalidate: none, stale_if_error: none, lease: WAIT }
@@ -64,10 +64,11 @@ impl Caching {
 }
 
 impl Client {
-    /// Returns the value of `key`. If there is none, or a stale one, one caller of all has `compute` make it and stores
-    /// it; the others wait, or get the stale one.
+    /// Returns the value of `key`. If it is missing or stale, one caller runs `compute` and stores
+    /// the result; the others wait or get the stale value.
     ///
-    /// What was computed is returned also where it could not be stored, as when the key was deleted meanwhile.
+    /// The computed value is returned even if it could not be stored, for example because the key
+    /// was deleted meanwhile.
     pub async fn get_or_compute<E, F: Future<Output = Result<Bytes, E>>>(
         &self,
         key: &[u8],
@@ -83,7 +84,7 @@ impl Client {
         match compute().await {
             Ok(value) => {
                 if let Some(lease) = lease {
-                    // Whoever asks next finds out: the value is right for this caller in any case.
+                    // A failed store is harmless: the value is still correct for this caller.
                     drop(self.put(key, value.clone(), caching.ttl(), &lease).await);
                 }
                 Ok(value)
@@ -93,7 +94,7 @@ impl Client {
                 Some(_) => Err(ComputeError::Compute(why)),
                 None => {
                     if let Some(lease) = lease {
-                        // So that another may try at once. Else he may when the lease ends.
+                        // Release the lease so that another caller need not wait for it to expire.
                         drop(self.delete(key, &lease).await);
                     }
                     Err(ComputeError::Compute(why))
@@ -102,7 +103,7 @@ impl Client {
         }
     }
 
-    /// Reads `key`, or says that the caller is to compute its value. It waits where another does so.
+    /// Reads `key`, or grants the caller a lease to compute it. Waits while another caller holds the lease.
     pub async fn get_or_lease(&self, key: &[u8], caching: &Caching) -> Result<Leased, ClientError> {
         let mut target = key::target(key);
         push_parameter(&mut target, "on_miss", "lease");

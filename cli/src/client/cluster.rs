@@ -1,4 +1,4 @@
-//! Calls about the cluster.
+//! Cluster administration calls.
 
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::api::cluster::{
 };
 use crate::api::problem::code;
 
-/// How long founding a cluster takes at most: the server's longest timeout.
+/// The bootstrap timeout: the longest that the server allows.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time between two calls that found a cluster.
+/// Pause between bootstrap attempts.
 const INIT_PAUSE: Duration = Duration::from_millis(200);
-/// How long a node may take for its own view, which it gives without asking anyone.
+/// Timeout for a node's local view.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a node may take to look at all its keys, as it does beside all else.
+/// Timeout for a node's background scan of its keys.
 const TOP_KEYS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a snapshot, which is written and flushed meanwhile: the server's longest
 /// timeout.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Client {
-    /// Founds a cluster, or goes on with an earlier call.
+    /// Bootstraps a cluster, or resumes an earlier attempt.
     pub async fn init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
         let call = || Call {
             patience: INIT_TIMEOUT,
@@ -46,14 +46,14 @@ impl Client {
         }
     }
 
-    /// Returns which keys go when a node is full.
+    /// Returns the eviction policy.
     pub async fn eviction(&self) -> Result<Eviction, ClientError> {
         let call =
             Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/eviction".to_owned()) };
         self.send(call).await?.json(false)
     }
 
-    /// Says which keys go when a node is full, by the names that Redis has for it.
+    /// Sets the eviction policy, by its Redis name.
     pub async fn set_eviction(&self, policy: &str) -> Result<Eviction, ClientError> {
         let wanted = Eviction { policy: policy.to_owned() };
         let call =
@@ -61,7 +61,7 @@ impl Client {
         self.send(call).await?.json(true)
     }
 
-    /// Returns how the cluster does as a cache, as far as the node at `endpoint` knows.
+    /// Returns the cache statistics of the node at `endpoint`.
     pub async fn cache(&self, endpoint: &str) -> Result<CacheView, ClientError> {
         let call = Call {
             patience: VIEW_TIMEOUT,
@@ -71,7 +71,7 @@ impl Client {
         self.send_to(&self.endpoint(endpoint)?, &call, self.deadline(&call)).await?.json(false)
     }
 
-    /// Returns the keys that stand out, so many at most, of the shards that the node at `endpoint` leads.
+    /// Returns the largest or most used keys of the shards that the node at `endpoint` leads.
     pub async fn top_keys(
         &self,
         endpoint: &str,
@@ -87,7 +87,7 @@ impl Client {
         self.send_to(&self.endpoint(endpoint)?, &call, self.deadline(&call)).await?.json(false)
     }
 
-    /// Makes node `to` lead `shard`. Whoever is asked passes it on to the leader.
+    /// Transfers leadership of `shard` to node `to`. Any node forwards the request to the leader.
     pub async fn transfer_leader(
         &self,
         shard: u32,
@@ -107,7 +107,7 @@ impl Client {
         self.send(call).await?.json(true)
     }
 
-    /// Returns what the node at `endpoint` knows, which need not be one of the client's own.
+    /// Returns the view of the node at `endpoint`, which need not be one of the client's endpoints.
     pub async fn view(&self, endpoint: &str) -> Result<ClusterView, ClientError> {
         let endpoint = self.endpoint(endpoint)?;
         let call = Call {

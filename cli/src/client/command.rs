@@ -1,10 +1,10 @@
-//! Calls of any operation, in the words of its command.
+//! Redis-style commands.
 
 use super::kv::Facts;
 use super::{Call, Client, ClientError};
 use crate::api::command::{CommandAnswer, CommandRequest, PATH, Word};
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commanded {
     /// The answer.
@@ -14,11 +14,11 @@ pub struct Commanded {
 }
 
 impl Client {
-    /// Carries out a command, such as `[b"EXPIRE", b"session/7", b"1800"]`.
+    /// Executes a command, such as `[b"EXPIRE", b"session/7", b"1800"]`.
     pub async fn command(&self, words: &[&[u8]]) -> Result<Commanded, ClientError> {
         let request = CommandRequest(words.iter().map(|word| Word::of(word)).collect());
         let call = Call::post_json(PATH.to_owned(), &request);
-        // Its first word is a key, nearly always; where it is none, any node will do.
+        // The first argument is nearly always a key; if not, any node can serve the command.
         let answer = match words.get(1) {
             Some(key) => self.send_about(key, call).await?,
             None => self.send(call).await?,

@@ -1,11 +1,11 @@
-//! A request as the command that would send it: `--show-curl`.
+//! `--show-curl`: renders a request as a `curl` command.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use super::Call;
 
-/// Longest text that is an argument of its own: systems take 128 KiB.
+/// Maximum size of a single argument: the kernel allows 128 KiB.
 const ARGUMENT_BYTES_MAX: usize = 64 << 10;
 
 /// Where commands are shown, and where the token comes from, which is never shown.
@@ -50,11 +50,11 @@ impl Curl {
 
 /// Returns what makes `curl` send exactly these bytes.
 fn data(bytes: &[u8]) -> String {
-    // Of the other control characters terminals obey some, and no argument holds a zero.
+    // Terminals interpret other control characters, and an argument cannot contain NUL.
     let is_plain = |text: &&str| !text.chars().any(|c| c.is_control() && c != '\n');
     let text = std::str::from_utf8(bytes).ok().filter(is_plain);
     match text.filter(|text| text.len() <= ARGUMENT_BYTES_MAX) {
-        // After --data curl takes what begins with @ for a file's name.
+        // curl treats a --data value that starts with @ as a file name.
         Some(text) => format!("--data-raw {}", quoted(text)),
         None => format!("--data-binary @<(printf '{}')", escaped(bytes)),
     }

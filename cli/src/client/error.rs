@@ -1,4 +1,4 @@
-//! Why a call has no answer, and what that says about its outcome.
+//! Client errors, and what each implies about the request's outcome.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ pub enum ClientError {
         /// What it said.
         problem: Box<Problem>,
     },
-    /// The answer is none of a steadfast node.
+    /// The response did not come from a steadfast node.
     #[error("{endpoint} {why}; is it a steadfast node?")]
     Strange {
         /// Where it came from.
@@ -68,7 +68,7 @@ pub enum Error {
     /// A call has no answer.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// There is no token to show.
+    /// The token cannot be loaded.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// A text is no duration.
@@ -109,7 +109,7 @@ impl ClientError {
         Self::NoAnswer { endpoint, why, mutates }
     }
 
-    /// Whether nothing has begun because the cluster has changed since the plan was made.
+    /// Whether a change was rejected because its plan is outdated.
     pub fn is_of_old_plan(&self) -> bool {
         matches!(self, Self::Problem { problem, .. } if problem.code == code::PLAN_OUTDATED)
     }
@@ -174,20 +174,20 @@ impl ClientError {
     }
 }
 
-/// What is said of an answer that does not begin as one.
+/// The message for a response that is not HTTP.
 const NO_HTTP: &str = "invalid HTTP version parsed";
 
-/// What is said of a node whose certificate nobody vouches for.
+/// The message for an untrusted server certificate.
 const NO_BELIEF: &str = "invalid peer certificate";
 
-/// Whether a node has refused a client's certificate, or wants one. It says so in the handshake, after which the
-/// client may have sent a request already: that was not read.
+/// Whether a node rejected or required a client certificate. That happens in the handshake, so any
+/// request already sent was not read.
 fn is_turned_away(why: &str) -> bool {
     let alert = why.strip_prefix("received fatal alert: ");
     alert.is_some_and(|alert| alert.contains("Certificate") || alert == "UnknownCA")
 }
 
-/// Returns the innermost reason, which is the one that says something.
+/// Returns the root cause, which is the informative one.
 pub(super) fn deepest(error: &dyn std::error::Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {

@@ -1,17 +1,17 @@
-//! A call goes to a node that answers.
+//! Failover between nodes.
 //!
-//! A node may refuse connections, or its address leads nowhere, or its process stands still while the
-//! system goes on taking connections and small requests for it. Each costs a moment, not the call:
+//! A node may refuse connections, be unreachable, or be frozen while its kernel still accepts
+//! connections and small requests. Each of these delays a call briefly instead of failing it:
 //!
 //! ```text
-//!   a read     n1 .. silent for a moment .. n2, too .. n3, too       the first answer counts
-//!   a write    the same with a question, /readyz; then the write, to the node that has answered
+//!   a read     n1 .. no response yet .. n2, too .. n3, too       hedged: the first response wins
+//!   a write    a hedged probe of /readyz; then the write, to the node that responded
 //! ```
 //!
-//! So a write goes to one node, once, and to none that was silent just before: only what was on its
-//! way when its node fell silent is in doubt. A node that has answered of late need not be asked
-//! again, and one that was silent is asked last for a while. One that answers other calls meanwhile is
-//! busy: to send others the same would make that worse.
+//! So a write is sent once, to one node, and never to one that just timed out: only a write in
+//! flight when its node failed has an unknown outcome. A node that responded recently is not probed
+//! again, and one that timed out is tried last for a while. A slow node that answers other calls is
+//! merely busy, and hedging would add load.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -29,23 +29,23 @@ use crate::api::problem::{Outcome, code};
 /// Where a node says whether to send it requests.
 pub(super) const READY_PATH: &str = "/readyz";
 
-/// How long a node may be silent before another one is asked, too. It grows where answers take long.
+/// Minimum hedging delay: how long to wait before also asking another node. It grows with latency.
 const MOMENT_MIN: Duration = Duration::from_millis(250);
 const MOMENT_MAX: Duration = Duration::from_secs(1);
-/// How many times longer than usual an answer must take before that is silence.
+/// The hedging delay as a multiple of the usual latency.
 const PATIENCE: u32 = 4;
-/// How long after an answer a node gets writes without being asked first.
+/// How long after a response a node gets writes without a probe.
 const TRUSTED: Duration = Duration::from_secs(1);
-/// How long a node that was silent is asked last.
+/// How long an unresponsive node is tried last.
 const AVOIDED: Duration = Duration::from_secs(5);
 
-/// What was seen of the nodes of late. The clones of a client share it.
+/// Recent health of the nodes, shared by a client's clones.
 #[derive(Debug)]
 pub(super) struct NodeHealth(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// How long silence must last to mean something.
+    /// The hedging delay.
     moment: Duration,
     nodes: BTreeMap<String, Sight>,
 }
@@ -67,15 +67,15 @@ impl NodeHealth {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns how long silence must last to mean something.
+    /// Returns the hedging delay.
     pub(super) fn moment(&self) -> Duration {
         self.state().moment
     }
 
-    /// Learns that a node has answered; after so long, if it should have done so at once.
+    /// Records a response, with its latency if the request should have been quick.
     pub(super) fn answered(&self, endpoint: &str, took: Option<Duration>) {
         let mut state = self.state();
-        // Only tests are more patient, and they stay so.
+        // Only tests set a longer delay, which is kept.
         if let Some(took) = took.filter(|_| state.moment <= MOMENT_MAX) {
             let moment = (state.moment * 7 + took * PATIENCE) / 8;
             state.moment = moment.clamp(MOMENT_MIN, MOMENT_MAX);
@@ -83,13 +83,13 @@ impl NodeHealth {
         state.nodes.insert(endpoint.to_owned(), Sight::Answered { at: Instant::now() });
     }
 
-    /// Learns that a node does not answer.
+    /// Records that a node is unresponsive.
     pub(super) fn silent(&self, endpoint: &str) {
         let until = Instant::now() + AVOIDED;
         self.state().nodes.insert(endpoint.to_owned(), Sight::Silent { until });
     }
 
-    /// Takes back what was learned from the last answer of a node.
+    /// Forgets a node's last response.
     fn forget(&self, endpoint: &str) {
         self.state().nodes.remove(endpoint);
     }
@@ -105,8 +105,7 @@ impl NodeHealth {
         matches!(sight, Some(Sight::Answered { at }) if then < at)
     }
 
-    /// Sorts nodes: those that were silent come last. One call at a time finds out whether a node is
-    /// back.
+    /// Sorts unresponsive nodes last. One call at a time probes whether one is back.
     fn sort(&self, endpoints: &mut [String]) {
         let (mut state, now) = (self.state(), Instant::now());
         endpoints.sort_by_key(|endpoint| {
@@ -118,7 +117,7 @@ impl NodeHealth {
         }
     }
 
-    /// For tests that count requests: a busy machine is silent, too.
+    /// Disables hedging for tests that count requests, because a busy machine would trigger it.
     #[cfg(test)]
     pub(super) fn be_patient(&self) {
         self.state().moment = Duration::from_secs(1_000);
@@ -126,7 +125,7 @@ impl NodeHealth {
 }
 
 impl Client {
-    /// Sends `call` to a node that answers. Any takes any call, and passes on what others lead.
+    /// Sends `call` to a responsive node. Any node accepts any call and forwards it if needed.
     pub(super) async fn send(&self, call: Call) -> Result<Answer, ClientError> {
         self.send_via(None, &call, self.deadline(&call)).await
     }
@@ -146,7 +145,7 @@ impl Client {
         }
     }
 
-    /// Has one node after another `take` something, each time one that answers, until it is taken.
+    /// Tries `take` on one responsive node after another until it succeeds.
     pub(super) async fn in_turn<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         best: Option<String>,
@@ -173,7 +172,7 @@ impl Client {
             let taken = match timeout(self.seen.moment(), &mut taking).await {
                 Ok(taken) => taken,
                 Err(_silent) => {
-                    // It may take its time, or be gone: the next write asks.
+                    // It may be slow or gone, so the next write probes it first.
                     self.seen.forget(&endpoint);
                     taking.await
                 }
@@ -186,8 +185,8 @@ impl Client {
         Err(sum_up(failed))
     }
 
-    /// Asks one node after another: the next when one has failed, or was silent for a moment. Silent
-    /// ones may still answer, and the first answer counts.
+    /// A hedged request: asks the next node when one fails or exceeds the hedging delay. The first
+    /// response wins.
     pub(super) async fn first<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         endpoints: &[String],
@@ -213,7 +212,7 @@ impl Client {
                         is_busy = true;
                     }
                     Some(endpoint) => self.seen.silent(endpoint),
-                    // One that has said why not is worth more than those that say nothing.
+                    // An explicit error is more useful than a timeout.
                     None if failed.iter().any(is_word_of_node) => return Err(sum_up(failed)),
                     None => {}
                 },
@@ -256,11 +255,11 @@ impl Client {
     }
 }
 
-/// Returns whether a node has certainly not done what was asked, and another may well do it.
+/// Returns whether a node definitely did not apply the request and another one might.
 fn is_passed_over(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } => true,
-        // A read may be sent as often as one likes.
+        // Reads can always be retried.
         ClientError::NoAnswer { mutates, .. } => !mutates,
         ClientError::Problem { problem, .. } => {
             problem.outcome == Outcome::NotApplied
@@ -275,7 +274,7 @@ fn is_word_of_node(error: &ClientError) -> bool {
     matches!(error, ClientError::Problem { .. })
 }
 
-/// Returns why no node did what was asked: what one of them has said, or else what was seen of each.
+/// Combines the failures of all nodes: an explicit error if there is one, otherwise a list.
 fn sum_up(mut failed: Vec<ClientError>) -> ClientError {
     let telling = failed.iter().position(is_word_of_node);
     if let Some(at) = telling.or((failed.len() == 1).then_some(0)) {

@@ -1,4 +1,4 @@
-//! The ways of requests about many keys: cut to what servers take, and a part to the leader of each key.
+//! Splits multi-key requests by the server's size limits and by each key's leader.
 //!
 //! ```text
 //!   items -- at most 1000 at once --> by the leader of each --> part, part, part --> their answers, in order
@@ -6,11 +6,11 @@
 //!                                                                 +-- no answer: to any node
 //! ```
 //!
-//! Parts go at the same time, requests one after another. Items of one slot are in one part, so they are
-//! carried out in order. No answer says that the table is old, so it is read anew now and then.
+//! Parts are sent concurrently, chunks sequentially. Items of one slot share a part, so they run in
+//! order. These responses do not reveal a stale routing table, so it is refreshed periodically.
 //!
-//! A part that fails does not fail the others: each of its items says what became of it. Where all of the
-//! first request fail, so does the whole.
+//! A failed part does not fail the others: each of its items reports the error. The call fails only
+//! if all parts of the first chunk do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::{Answer, Call, Client, ClientError};
 use crate::api::many::{ITEMS_MAX, Item, ItemOutcome, ItemProblem, ManyAnswer};
 use crate::api::problem::{Outcome, Retry, code};
 
-/// Oldest table to go by.
+/// Maximum age of the routing table.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// Longest body of a request with several items: half of what servers take.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -89,7 +89,7 @@ impl Client {
         Ok(ManyAnswer { results })
     }
 
-    /// Sends items to their leaders, if this client knows the way.
+    /// Sends items to their leaders concurrently, if this client routes.
     async fn send_at_once(
         &self,
         frame: &BatchTemplate,
@@ -147,7 +147,7 @@ pub(super) fn fitting(pieces: &[BatchItem]) -> usize {
 }
 
 impl Answer {
-    /// Reads what came of so many items.
+    /// Reads the result of so many items.
     fn items(self, count: usize, mutates: bool) -> Result<ManyAnswer, ClientError> {
         let many: ManyAnswer = self.json(mutates)?;
         if many.results.len() == count {
@@ -158,19 +158,19 @@ impl Answer {
     }
 }
 
-/// Returns the error that says least of what became of the request.
+/// Returns the error with the least certain outcome.
 fn worst(errors: impl Iterator<Item = ClientError>) -> ClientError {
     let known = |error: &ClientError| error.outcome() == Outcome::NotApplied;
     errors.min_by_key(known).expect("a request has a part")
 }
 
-/// Says of an item that it was not sent, because a request before it has failed.
+/// The result of an item that was not sent because an earlier request failed.
 fn unsent(error: &ClientError) -> Item {
     let detail = format!("it was not sent, because of what became of those before it: {error}");
     failed(503, ItemOutcome::NotApplied, code::NO_ANSWER, detail, Retry::Safe)
 }
 
-/// Says of an item that its part was not answered, and what that leaves.
+/// The result of an item whose part got no response.
 fn unanswered(error: &ClientError, reads: bool) -> Item {
     let in_doubt = !reads && error.outcome() == Outcome::Unknown;
     let (status, code, retry) = match error {

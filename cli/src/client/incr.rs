@@ -1,4 +1,4 @@
-//! Calls that count.
+//! Counters.
 
 use std::time::Duration;
 
@@ -20,18 +20,18 @@ pub struct Incr {
     pub min: Option<i64>,
     /// The sum must not be more.
     pub max: Option<i64>,
-    /// How long a key that this creates lives; one that is there keeps what it has.
+    /// The TTL of a key that this creates; an existing key keeps its own.
     pub ttl: Option<Duration>,
-    /// Whether `ttl` counts anew for a key that is there, too.
+    /// Whether `ttl` also resets the TTL of an existing key.
     pub renew_ttl: bool,
 }
 
-/// A number that was counted.
+/// The result of an increment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counted {
     /// The sum, and the version that it has.
     pub answer: IncrAnswer,
-    /// Where the answer comes from.
+    /// The response metadata.
     pub facts: Facts,
 }
 

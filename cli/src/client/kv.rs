@@ -12,12 +12,12 @@ use crate::api::problem::code;
 use crate::api::ttl::Ttl;
 use crate::api::{header, key};
 
-/// What a read found, and where the answer comes from.
+/// What a read found, and the response metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
     /// The value and its version, if there is such a key.
     pub found: Option<Found>,
-    /// Where the answer comes from.
+    /// The response metadata.
     pub facts: Facts,
 }
 
@@ -30,11 +30,11 @@ pub struct Found {
     pub etag: String,
     /// The version, as a number that only grows.
     pub revision: u64,
-    /// What is left of its time to live, in milliseconds.
+    /// The remaining time to live, in milliseconds.
     pub expires_in_ms: Option<u64>,
 }
 
-/// Where an answer comes from.
+/// Response metadata: which replica answered, and how current it was.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// The shard of the key.
@@ -57,12 +57,12 @@ pub struct Facts {
     pub map_epoch: u64,
 }
 
-/// What a key is, by the word of a node that refused a condition.
+/// A key's current state, as reported with a failed condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Current {
     /// Its version; `None`: there is no such key.
     pub revision: Option<u64>,
-    /// Where the answer comes from.
+    /// The response metadata.
     pub facts: Facts,
 }
 
@@ -84,8 +84,8 @@ pub enum Consistency {
     },
 }
 
-// The compiler warns of old type aliases and not of old imports, but variants can be imported through
-// the latter alone.
+// A type alias, unlike a re-export, can warn of deprecation, but only a re-export lets variants be
+// imported.
 #[deprecated(note = "it is called `Consistency`, as in requests and commands")]
 pub use Consistency as Level;
 
@@ -110,9 +110,9 @@ pub struct Stored {
     pub etag: String,
     /// The new version, as a number.
     pub revision: u64,
-    /// What is left of its time to live, in milliseconds.
+    /// The remaining time to live, in milliseconds.
     pub expires_in_ms: Option<u64>,
-    /// Where the answer comes from.
+    /// The response metadata.
     pub facts: Facts,
 }
 
@@ -123,7 +123,7 @@ pub struct Deleted {
     pub existed: bool,
     /// A number higher than any version that the key had.
     pub revision: u64,
-    /// Where the answer comes from.
+    /// The response metadata.
     pub facts: Facts,
 }
 
@@ -141,7 +141,7 @@ impl Client {
         as_read(sent)
     }
 
-    /// Reads `key` once it has another version than this, at most `wait` from now. `None`: it had none.
+    /// Waits up to `wait` until `key` has another version, then reads it. `None`: it did not change.
     pub async fn get_changed(
         &self,
         key: &[u8],
@@ -155,12 +155,12 @@ impl Client {
         as_read(sent).map(Some)
     }
 
-    /// Reads `key` once it is there, at most `wait` from now.
+    /// Waits up to `wait` until `key` exists, then reads it.
     pub async fn get_appeared(&self, key: &[u8], wait: Duration) -> Result<Read, ClientError> {
         as_read(self.send(waiting(key, wait)).await)
     }
 
-    /// Stores `value` under `key`. It lives for `ttl`, a [`Duration`], or for ever: `None`.
+    /// Stores `value` under `key`. It lives for `ttl`, a [`Duration`], or forever: `None`.
     pub async fn put(
         &self,
         key: &[u8],
@@ -211,7 +211,7 @@ impl Stored {
     }
 }
 
-/// Returns a read that waits. Any node takes it.
+/// Returns a long-poll read, which any node accepts.
 fn waiting(key: &[u8], wait: Duration) -> Call {
     let mut target = key::target(key);
     let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
@@ -219,7 +219,7 @@ fn waiting(key: &[u8], wait: Duration) -> Call {
     Call { waits: wait, ..Call::new(Method::GET, target) }
 }
 
-/// Returns an answer to a read. That there is no such key is one, too.
+/// Parses the response to a read, including "not found".
 pub(super) fn as_read(sent: Result<Answer, ClientError>) -> Result<Read, ClientError> {
     match sent {
         Ok(answer) => {
@@ -239,7 +239,7 @@ pub(super) fn as_read(sent: Result<Answer, ClientError>) -> Result<Read, ClientE
 }
 
 impl ClientError {
-    /// Returns what the key is, if that is why a condition was refused.
+    /// Returns the key's current state, if the error is a failed condition.
     pub fn current(&self) -> Option<Current> {
         match self {
             Self::Problem { problem, headers, .. } if problem.code == code::PRECONDITION_FAILED => {
@@ -256,13 +256,13 @@ impl ClientError {
 }
 
 impl Consistency {
-    /// Returns what asks for an answer that may miss the latest writes, and is at most so old.
+    /// Returns a stale consistency level with this staleness bound.
     pub fn max_staleness(age: Duration) -> Self {
         let ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         Self::Stale { max_staleness_ms: Some(ms), min_revision: None }
     }
 
-    /// Adds what asks for it to a target.
+    /// Appends its query parameters to a target.
     pub(super) fn push_parameters(self, target: &mut String) {
         let name = match self {
             Self::Linearizable => "linearizable",
@@ -290,7 +290,7 @@ impl Condition {
 }
 
 impl Answer {
-    /// Returns the revision, without which a success is none of a steadfast node.
+    /// Returns the revision, which every success from a steadfast node has.
     fn revision(&self, mutates: bool) -> Result<u64, ClientError> {
         number(&self.headers, header::REVISION).ok_or_else(|| ClientError::Strange {
             endpoint: self.endpoint.clone(),

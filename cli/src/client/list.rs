@@ -18,8 +18,8 @@ pub struct Listing {
 }
 
 impl Client {
-    /// Returns a page of a list: the first, or the one after that with this cursor. Any node makes it of
-    /// what all leaders have.
+    /// Returns the first page of a listing, or the one after this cursor. Any node merges it from
+    /// all leaders.
     pub async fn list(
         &self,
         listing: &Listing,

@@ -10,8 +10,8 @@ use crate::api::problem::code;
 use crate::api::slot;
 
 impl Client {
-    /// Reads these keys, however many. The answer has an item for each, in order. A routed client asks
-    /// each leader for its keys, all at the same time; where one does not answer, its items say so.
+    /// Reads any number of keys and returns one item per key, in order. A routed client asks the
+    /// leaders concurrently; if one does not respond, its items report that.
     pub async fn mget(
         &self,
         keys: &[Vec<u8>],
@@ -43,9 +43,9 @@ impl Client {
         Ok(answer)
     }
 
-    /// Carries out these operations, however many, those of one slot in order. The answer has an item for
-    /// each, in order. A routed client sends each leader its part, all at the same time; where one does not
-    /// answer, its items say what that leaves of them. After a request that failed no more are sent.
+    /// Executes any number of operations, those of one slot in order, and returns one item each, in
+    /// order. A routed client sends to the leaders concurrently; if one does not respond, its items
+    /// report their outcome. After a failed request no more are sent.
     pub async fn batch(&self, ops: Vec<Op>) -> Result<ManyAnswer, ClientError> {
         let frame = BatchTemplate { target: BATCH_PATH.to_owned(), list: "ops" };
         let piece = |op: &Op| BatchItem {
@@ -58,7 +58,7 @@ impl Client {
     }
 }
 
-/// Returns the places of the reads that found no room in their answer, and will in another.
+/// Returns the indexes of reads that did not fit in their response.
 fn without_room(results: &[Item]) -> Vec<usize> {
     let full = |item: &Item| item.problem.as_ref().is_some_and(|it| it.code == code::RESPONSE_FULL);
     let places = results.iter().enumerate().filter(|(_, item)| full(item));

@@ -1,4 +1,4 @@
-//! Calls that change who belongs to the cluster.
+//! Membership changes.
 
 use std::time::Duration;
 
@@ -8,70 +8,70 @@ use reqwest::{Method, StatusCode};
 use super::{Call, Client, ClientError, push_parameter};
 use crate::api::membership::{Already, JoinRequest, OPERATIONS_PATH, Operation, Operations, Plan};
 
-/// How long to wait for a plan, or for an operation to begin: a new node is met first. As long as the
-/// server takes by default.
+/// Timeout for planning or starting a change, which first contacts any new node. It equals the
+/// server's default.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long to wait for what a node knows without asking anyone.
+/// Timeout for a node's local state.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What came of asking for a change.
+/// The result of asking for a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Begun {
     /// It has begun.
     Now(Operation),
-    /// There was nothing to begin: it is so, or on its way.
+    /// Nothing to start: it is already done or in progress.
     Already(Already),
 }
 
-/// What to ask of the cluster.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Take the node in that its peers reach there.
+    /// Add the node with this peer address.
     Add {
         /// `host:port`.
         peer: String,
     },
-    /// Have a new node take the place of this one.
+    /// Replace a node with a new one.
     Replace {
-        /// Who goes.
+        /// The node to replace.
         node: u32,
-        /// Where the peers of the new one reach it.
+        /// The new node's peer address.
         peer: String,
     },
-    /// Take a node out, once its replicas are elsewhere.
+    /// Remove a node after moving its replicas.
     Remove {
         /// Which one.
         node: u32,
     },
-    /// Have a node lead nothing and get no replicas.
+    /// Move leadership off a node and place no replicas on it.
     Drain {
         /// Which one.
         node: u32,
     },
-    /// Take a drain back.
+    /// Undo a drain.
     Undrain {
         /// Which node.
         node: u32,
     },
-    /// Begin no more changes of shards' members.
+    /// Pause rebalancing.
     Pause,
-    /// Go on with them.
+    /// Resume rebalancing.
     Resume,
 }
 
 impl Client {
-    /// Returns what would come of a change, and begins nothing.
+    /// Returns the plan for a change without starting it.
     pub async fn plan(&self, change: &Change) -> Result<Plan, ClientError> {
         let mut call = change.call();
         push_parameter(&mut call.target, "dry_run", "true");
         self.send(Call { mutates: false, ..call }).await?.json(false)
     }
 
-    /// Begins a change, which goes on by itself.
+    /// Starts a change, which continues asynchronously.
     ///
-    /// `planned`: the version of a plan, on which alone it may begin. `reason`: what the cluster's history
-    /// says of it. The same may be asked for again: it does not begin twice.
+    /// `planned`: start only if the plan still has this version. `reason`: recorded in the
+    /// cluster's history. The call is idempotent.
     pub async fn begin(
         &self,
         change: &Change,
@@ -98,7 +98,7 @@ impl Client {
         })
     }
 
-    /// Returns what was asked of the cluster of late, the latest last.
+    /// Returns the recent operations, oldest first.
     pub async fn operations(&self) -> Result<Vec<Operation>, ClientError> {
         let answer = self.send(look(OPERATIONS_PATH.to_owned())).await?;
         Ok(answer.json::<Operations>(false)?.operations)
@@ -117,7 +117,7 @@ impl Client {
     }
 }
 
-/// Asks a node for what it knows by itself.
+/// Fetches a node's local state.
 fn look(target: String) -> Call {
     Call { patience: LOOK_TIMEOUT, takes_timeout: false, ..Call::new(Method::GET, target) }
 }

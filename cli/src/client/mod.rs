@@ -1,9 +1,9 @@
 //! The client: typed calls over HTTP.
 //!
-//! It knows several endpoints and goes to one that [answers](failover). It never sends a write twice:
-//! what became of one that was sent and not answered is unknown, and a second one might undo what
-//! others did meanwhile (D7). A redirect (307) is no such answer: the node that sends it has done
-//! nothing, so the same request, body and all, goes to the node that it names.
+//! It knows several endpoints and [fails over](failover) between them. It never sends a write
+//! twice: the outcome of an unanswered write is unknown, and a retry might overwrite concurrent
+//! changes (D7). A redirect (307) is safe to follow, because the node that sends it has applied
+//! nothing.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), steadfast_cli::client::ClientError> {
@@ -18,9 +18,9 @@
 //! # }
 //! ```
 //!
-//! What an error says of a write, [`ClientError::outcome`] tells: `NotApplied` may be tried again,
-//! `Unknown` must be read back first. The examples beside this crate show the patterns, and
-//! `every_call` each call.
+//! [`ClientError::outcome`] says what became of a failed write: `NotApplied` may be retried,
+//! `Unknown` must be read back first. The crate's examples show the patterns, and `every_call`
+//! shows each call.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -67,19 +67,19 @@ use tls::Tls;
 pub const ENDPOINTS_DEFAULT: [&str; 3] =
     ["http://127.0.0.1:7301", "http://127.0.0.1:7302", "http://127.0.0.1:7303"];
 
-/// How much longer than the server to wait: its answer says more than our impatience does.
+/// How much longer than the server's timeout to wait: its error says more than a client timeout.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-/// How long to try to connect. No more than the least wait for an answer: that no connection came about
-/// says that nothing was sent.
+/// The connect timeout. It must not exceed the shortest request timeout, because a failed connect
+/// proves that nothing was sent.
 const CONNECT_TIMEOUT: Duration = ANSWER_GRACE;
-/// How long to keep an idle connection: less than the server does, so that no request meets the
-/// server's closing.
+/// How long to keep an idle connection: less than the server does, so that no request races its
+/// close.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Most idle connections to keep to one node.
+/// Maximum idle connections to keep to one node.
 const IDLE_CONNECTIONS_MAX: usize = 64;
-/// Most redirects of one request: leaders may change on the way.
+/// Maximum redirects of one request: leaders may change on the way.
 const REDIRECTS_MAX: usize = 3;
-/// Longest answer to read. The largest honest one is a value.
+/// Maximum response size. The largest legitimate one is a value.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Talks to a cluster. Cheap to clone.
@@ -87,13 +87,13 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 pub struct Client {
     http: reqwest::Client,
     endpoints: Vec<String>,
-    /// Whether nothing leaves without TLS, whatever nodes say of each other.
+    /// Whether to use TLS for all nodes, whatever addresses they advertise.
     encrypted: bool,
-    /// What makes curl do so, too.
+    /// The equivalent curl options.
     curl_options: String,
     seen: Arc<failover::NodeHealth>,
     timeout: Option<Duration>,
-    /// No node may pass a request on.
+    /// Whether forwarding is disabled.
     direct: bool,
     /// `None`: requests go to the endpoints, which forward them.
     router: Option<Arc<route::Router>>,
@@ -111,9 +111,9 @@ struct Call {
     body: Bytes,
     /// What `--show-curl` shows in place of a body that has a secret.
     shown_body: Option<Bytes>,
-    /// How long the node may take, if the caller names no timeout.
+    /// The default timeout.
     patience: Duration,
-    /// How much longer the node may take because it waits for something.
+    /// Extra time for a long poll.
     waits: Duration,
     /// Whether the server takes the caller's timeout as a parameter.
     takes_timeout: bool,
@@ -134,8 +134,8 @@ impl Client {
     /// Returns a client for these endpoints, each `host:port`, asked in this order. One text may name
     /// several, with commas or spaces between them.
     ///
-    /// `timeout` bounds each call; `None` leaves it to the server. With `https://` in front of an endpoint all are
-    /// reached by TLS, and those nodes are believed that this machine's CAs vouch for.
+    /// `timeout` bounds each call; `None` uses the server's default. If an endpoint starts with
+    /// `https://`, all use TLS, verified against the system's CAs.
     pub fn new(endpoints: &[String], timeout: Option<Duration>) -> Result<Self, ClientError> {
         let endpoints = self::endpoints(endpoints, "http")?;
         let tls = if is_encrypted(&endpoints) {
@@ -146,7 +146,7 @@ impl Client {
         Ok(Self::of(endpoints, timeout, tls))
     }
 
-    /// Returns the same, which speaks TLS so, unless an endpoint says `http://`.
+    /// Returns the client with these TLS settings, except for `http://` endpoints.
     pub fn encrypted(
         endpoints: &[String],
         timeout: Option<Duration>,
@@ -184,22 +184,22 @@ impl Client {
         }
     }
 
-    /// Returns a client whose requests about keys no node passes on. One that does not lead looks a key
-    /// up in its own replica, linearizably; all else it refuses (421), has done nothing, and says who
-    /// leads. For callers that keep a table of leaders themselves, or read where they are.
+    /// Returns a client whose key requests are never forwarded. A follower serves reads
+    /// linearizably from its own replica; anything else it rejects unapplied (421), naming the
+    /// leader. For callers that route themselves or read locally.
     #[must_use]
     pub fn direct(self) -> Self {
         Self { direct: true, ..self }
     }
 
-    /// Returns the same client, which shows this token with each request.
+    /// Returns the client with this token on every request.
     #[must_use]
     pub fn with_token(self, token: token::Token) -> Self {
         Self { token: Some(token), ..self }
     }
 
-    /// Returns the same client, which tells of each request the `curl` command that does the same. The
-    /// token is not in it, but the file that it came from.
+    /// Returns a client that prints each request as a `curl` command, which names the token's file
+    /// instead of the token.
     #[must_use]
     pub fn showing_curl(
         self,
@@ -226,7 +226,7 @@ impl Client {
         Instant::now() + self.timeout.unwrap_or(call.patience) + call.waits
     }
 
-    /// Sends `call` to this endpoint, and to those that it leads to.
+    /// Sends `call` to this endpoint, following redirects.
     async fn send_to(
         &self,
         endpoint: &str,
@@ -253,7 +253,7 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         let (mutates, begun) = (call.mutates, Instant::now());
         let left = deadline.saturating_duration_since(begun);
-        // A client that goes from node to node tells each what is left.
+        // After a failover, pass on only the remaining time.
         let told = self.timeout.is_some() || self.router.is_some();
         let told = told.then_some(left.saturating_sub(call.waits));
         let sent = self.request(endpoint, call, told).timeout(left + ANSWER_GRACE).send().await;
@@ -295,7 +295,7 @@ impl Client {
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.header());
         }
-        // The question who answers is none of the caller's requests.
+        // Readiness probes are not the caller's requests.
         if let Some(curl) = self.curl.as_ref().filter(|_| call.target != failover::READY_PATH) {
             curl.show(&url, call);
         }
@@ -334,7 +334,7 @@ impl Call {
         }
     }
 
-    /// Returns the same request, which changes nothing whatever its method.
+    /// Marks the request as read-only, whatever its method.
     fn reading(self) -> Self {
         Self { mutates: false, patience: READ_TIMEOUT_DEFAULT, ..self }
     }
@@ -461,7 +461,7 @@ fn endpoint(text: &str, usual_scheme: &str) -> Result<String, ClientError> {
     }
     let url = format!("{scheme}://{authority}");
     let parsed = reqwest::Url::parse(&url).map_err(|error| refuse(&error.to_string()))?;
-    // With a scheme it is the port of that, as behind a proxy.
+    // With a scheme, its default port applies, as behind a proxy.
     let is_usual = authority.ends_with(if scheme == "https" { ":443" } else { ":80" });
     if named.is_empty() && parsed.port().is_none() && !is_usual {
         return Err(refuse("it lacks the port, which is 7301 unless a node was told otherwise"));

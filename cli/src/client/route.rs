@@ -1,15 +1,15 @@
-//! The way of a request about a key: straight to its shard's leader.
+//! Client-side routing: sends a key's request straight to its shard's leader.
 //!
 //! ```text
 //!   key -> slot -> shard -> leader --> answer, which says who leads
 //!                     ^       |           |
 //!                     |       |           +-- another: that one is next
 //!                     |       +-- no answer: any other node, which forwards it
-//!                     +---------- read anew when nobody has answered, or the slot map has changed
+//!                     +---------- refreshed when no node responds, or the slot map has changed
 //! ```
 //!
-//! The table is a hint. A node that does not lead any more forwards the request, so a table that is old
-//! costs a hop and never a request. What is sent where, and when again, is [`failover`](super::failover)'s.
+//! The routing table is a hint. A former leader forwards the request, so a stale table costs a hop
+//! but never fails a request. Retries are in [`failover`](super::failover).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,24 +24,23 @@ use super::{Answer, Call, Client, ClientError, endpoint};
 use crate::api::routing::Routing;
 use crate::api::{header, slot};
 
-/// Shortest time between two readings of the table.
+/// Minimum interval between routing table refreshes.
 const TABLE_PAUSE: Duration = Duration::from_millis(100);
-/// A table from a node that has not heard of its map's leader for so long is taken only if there is
-/// no better one.
+/// A table from a node that lost contact with the meta leader for this long is a last resort.
 const TABLE_AGE_MS_MAX: u64 = 2_000;
 
-/// What a client knows of the way.
+/// A client's routing state.
 #[derive(Debug, Default)]
 pub(super) struct Router(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     table: Table,
-    /// The table is old news, or there is none yet.
+    /// Whether the table exists and is believed current.
     fresh: bool,
     /// When the table was read.
     read: Option<Instant>,
-    /// When the table may be read next. Others go by the old one meanwhile.
+    /// When the table may next be refreshed. Other calls use the old one meanwhile.
     next: Option<Instant>,
 }
 
@@ -99,7 +98,7 @@ impl Router {
         self.state().table.nodes.values().cloned().collect()
     }
 
-    /// Returns whether the caller shall read the table: one at a time, and not all the time.
+    /// Returns whether the caller should refresh the table: one at a time, and rate-limited.
     fn shall_read(&self, age_max: Option<Duration>) -> bool {
         let mut state = self.state();
         let now = Instant::now();
@@ -121,7 +120,7 @@ impl Router {
         }
     }
 
-    /// Learns that the table may be old.
+    /// Marks the table as possibly stale.
     pub(super) fn doubt(&self) {
         self.state().fresh = false;
     }
@@ -145,16 +144,16 @@ impl Router {
 }
 
 impl Client {
-    /// Returns the same client, which finds the way to each shard's leader by itself.
+    /// Returns a client that routes requests to each shard's leader.
     ///
-    /// It saves a hop between the nodes. The first call about a key reads the table at one of the
-    /// endpoints, which need not be all nodes of the cluster.
+    /// This saves a hop. The first key request fetches the routing table from an endpoint; the
+    /// endpoints need not list all nodes.
     #[must_use]
     pub fn routed(self) -> Self {
         Self { router: Some(std::sync::Arc::default()), ..self }
     }
 
-    /// Sends `call`, which is about `key`: to its leader if this client knows the way.
+    /// Sends `call` to the leader of `key`, if known.
     pub(super) async fn send_about(&self, key: &[u8], call: Call) -> Result<Answer, ClientError> {
         let Some(router) = self.router.as_deref() else { return self.send(call).await };
         let deadline = self.deadline(&call);
@@ -168,14 +167,14 @@ impl Client {
         answered
     }
 
-    /// Reads the table, if there is none, or if it is known or taken to be old.
+    /// Refreshes the table if it is missing or stale.
     pub(super) async fn look_up(&self, router: &Router, age_max: Option<Duration>) {
         if router.shall_read(age_max) {
             self.read_table(router).await;
         }
     }
 
-    /// Reads the table at the first node whose own news are fresh, or at least at one.
+    /// Fetches the table from the first up-to-date node, or else from any.
     async fn read_table(&self, router: &Router) {
         let call =
             Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/routing".to_owned()) };

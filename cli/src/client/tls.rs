@@ -1,4 +1,4 @@
-//! Whom a client believes, and what it shows: `https://`.
+//! Client TLS for `https://`: trusted CAs and the client certificate.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,15 +17,15 @@ pub const CA_ENV: &str = "STEADFAST_CA";
 /// The environment variable that names the client's certificate.
 pub const CERT_ENV: &str = "STEADFAST_CERT";
 
-/// How a client speaks TLS.
+/// A client's TLS settings.
 #[derive(Clone, Debug)]
 pub struct Tls {
     pub(super) config: ClientConfig,
-    /// What makes curl speak it so.
+    /// The equivalent curl options.
     pub(super) curl: String,
 }
 
-/// Why a client cannot speak TLS as it was told to.
+/// Why the TLS settings cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -33,7 +33,7 @@ pub enum TlsError {
     Unreadable {
         /// Which file.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         why: std::io::Error,
     },
     /// A file does not hold what it should.
@@ -47,8 +47,9 @@ pub enum TlsError {
 }
 
 impl Tls {
-    /// Reads files in PEM. `ca` has the CAs that sign the nodes' certificates, by default those that this machine
-    /// believes. `cert` has this client's certificate and its private key, for nodes that ask for one.
+    /// Reads PEM files. `ca` holds the CAs that sign the nodes' certificates, by default the
+    /// system's. `cert` holds this client's certificate and private key, for nodes that require
+    /// one.
     pub fn read(ca: Option<&Path>, cert: Option<&Path>) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         if let Some(path) = ca {
@@ -56,7 +57,7 @@ impl Tls {
                 roots.add(certificate).map_err(|error| malformed(path, &error))?;
             }
         } else {
-            // Some of a system's are often out of order.
+            // System trust stores often contain invalid certificates.
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
         let config = believing(roots);
@@ -81,7 +82,7 @@ impl Tls {
         self.config
     }
 
-    /// Believes nobody, which is enough for `http://`.
+    /// Trusts no CA, which is enough for `http://`.
     pub(super) fn none() -> Self {
         let config = believing(RootCertStore::empty()).with_no_client_auth();
         Self { config, curl: String::new() }

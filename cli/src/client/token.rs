@@ -1,4 +1,4 @@
-//! The secret that clients show: `Authorization: Bearer TOKEN`.
+//! The bearer token: `Authorization: Bearer TOKEN`.
 
 use std::fmt;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub const TOKEN_FILE_ENV: &str = "STEADFAST_TOKEN_FILE";
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token(Arc<str>);
 
-/// Why there is no token to show.
+/// Why a token cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     /// The file cannot be read.
@@ -21,7 +21,7 @@ pub enum TokenError {
     Unreadable {
         /// Which file.
         path: String,
-        /// What the system says.
+        /// The OS error.
         why: std::io::Error,
     },
     /// It holds something that no header can carry.

@@ -5,20 +5,20 @@ use super::{Call, Client, ClientError};
 use crate::api::ops::{Op, named};
 use crate::api::txn::{PATH, TxnAnswer, TxnRequest};
 
-/// A transaction that was carried out.
+/// A transaction that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transacted {
-    /// What came of it.
+    /// The result of it.
     pub answer: TxnAnswer,
-    /// Where the answer comes from.
+    /// The response metadata.
     pub facts: Facts,
 }
 
 impl Client {
-    /// Carries out all operations of a list, or none. The keys must be in one slot.
+    /// Executes all operations of a list, or none. The keys must be in one slot.
     pub async fn txn(&self, request: &TxnRequest) -> Result<Transacted, ClientError> {
         let call = Call::post_json(PATH.to_owned(), request);
-        // All keys are in one slot, so any of them shows the way.
+        // All keys are in one slot, so any of them can route.
         let answer = match first_key(request) {
             Some(key) => self.send_about(&key, call).await?,
             None => self.send(call).await?,

@@ -1,6 +1,4 @@
-//! Calls about users, their tokens, and roles. They are for administrators.
-//!
-//! Calls about namespaces. They are for administrators.
+//! Administration of users, tokens, roles and namespaces.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;

@@ -135,7 +135,7 @@ impl Connection {
     }
 }
 
-/// Has the next endpoint tried where a node has no watches yet, as in a rolling upgrade.
+/// Moves on to the next endpoint if a node does not support watches yet, as in a rolling upgrade.
 fn skip_old_release(error: ClientError) -> ClientError {
     if let ClientError::Problem { endpoint, problem, .. } = &error
         && problem.status == 404

@@ -1,9 +1,8 @@
-//! What to type next, where a node's own hint is for programs: it speaks of routes, headers and
-//! parameters, and a person has commands and flags.
+//! Command-line versions of the server's hints, which refer to routes, headers and parameters.
 
 use crate::client::ClientError;
 
-/// By the code of a problem, what its hint says in the words of a shell. Other hints hold for both.
+/// Command-line hints by problem code. Other codes keep the server's hint.
 const TYPED: &[(&str, &str)] = &[
     (
         "bad-cursor",

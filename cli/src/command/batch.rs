@@ -13,7 +13,7 @@ use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::data::Data;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const BATCH_HELP: &str = "\
 Carries out many operations, each by itself: those on keys of one slot in order.
 
@@ -43,7 +43,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let bytes = write::read_text(&self.operations, BYTES_MAX, "a batch")?;
         let ops = parse(&bytes)?;
@@ -91,7 +91,7 @@ fn key(op: &Op) -> Vec<u8> {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const TXN_HELP: &str = "\
 Changes several keys at once: all operations take effect, with one version, or none does. The keys
 must be in one slot, as those are whose text between the first braces is the same.
@@ -119,7 +119,7 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let bytes = write::read_text(&self.transaction, TXN_BYTES_MAX, "a transaction")?;
         let request = parse_txn(&bytes)?;
@@ -137,7 +137,7 @@ fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CommandError> {
     })
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const DO_HELP: &str = "\
 Carries out any operation on data, in the words that Redis has for it.
 
@@ -159,7 +159,7 @@ pub struct Do {
 }
 
 impl Do {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| word.as_bytes()).collect();
         let done = client.command(&words).await.map_err(in_words_of_a_shell)?;
@@ -167,8 +167,7 @@ impl Do {
     }
 }
 
-/// Returns the same error without what is for programs alone: the word that Redis has before each, and,
-/// where the words are wrong, the request that shows better ones.
+/// Strips what is only for programs from an error: Redis's error prefix and the example request.
 fn in_words_of_a_shell(mut error: ClientError) -> CommandError {
     let ClientError::Problem { problem, .. } = &mut error else { return error.into() };
     if let Some(detail) = problem.detail.strip_prefix("ERR ") {

@@ -1,6 +1,4 @@
-//! `steadfast cache` and `steadfast keys`: how the cluster does as a cache.
-//!
-//! `steadfast namespace`: key prefixes with settings of their own.
+//! `steadfast cache`, `steadfast keys` and `steadfast namespace`
 
 use futures_util::future::join_all;
 
@@ -13,7 +11,7 @@ use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::cache::{CacheReport, TopReport};
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Shows how well the cluster does as a cache.
 
@@ -32,7 +30,7 @@ Examples:
 Counts are since the nodes started; a namespace's evictions, since it was created.
 Each node that answers tells of the shards that it leads.";
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const KEYS_HELP: &str = "\
 Shows which keys are largest, or used most.
 
@@ -69,7 +67,7 @@ pub struct Keys {
 }
 
 impl Cache {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let Self::Status = self;
         let (views, silent) =
@@ -79,7 +77,7 @@ impl Cache {
 }
 
 impl Keys {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let rank = if self.hot { Rank::Uses } else { Rank::Bytes };
         let count = usize::from(self.limit);
@@ -89,7 +87,7 @@ impl Keys {
     }
 }
 
-/// Asks all nodes the same. Returns what they say, and who did not answer and why. If nobody does, that is the error.
+/// Queries all nodes. Returns their responses and the failures, or an error if none responds.
 async fn ask<T>(
     client: &Client,
     question: &impl AsyncFn(&str) -> Result<T, ClientError>,
@@ -116,7 +114,7 @@ async fn ask<T>(
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const NAMESPACE_HELP: &str = "\
 Gives a key prefix its own quota, eviction policy, default time to live and largest value.
 
@@ -163,7 +161,7 @@ pub enum Namespace {
 }
 
 impl Namespace {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Namespaces(match self {
             Self::List => client.namespaces().await?,

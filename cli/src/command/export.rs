@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::output::Output;
 use crate::output::data::Data;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Exports keys with their values and times to live, as lines of JSON that `steadfast import` reads.
 
@@ -63,7 +63,7 @@ pub struct Export {
     reading: Reading,
 }
 
-/// Takes pieces of lines, and knows the last whole line.
+/// Writes chunks and tracks the last complete line.
 struct Sink {
     out: Box<dyn Write>,
     /// Lines before this one are not written: those of a second manifest.
@@ -72,16 +72,16 @@ struct Sink {
     keys: u64,
     /// The line that is not whole yet.
     part: Vec<u8>,
-    /// The last whole line that is no key.
+    /// The last complete line that is not a key.
     mark: Vec<u8>,
     /// Whether there is a cursor to go on from.
     is_begun: bool,
 }
 
-/// Where an export into a file goes on.
+/// Where an export to a file resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Begun {
-    /// It is whole, with so many keys.
+    /// It is whole, with this many keys.
     Whole(u64),
     /// After these bytes, with this cursor.
     At { bytes: u64, cursor: String, keys: u64 },
@@ -125,7 +125,7 @@ impl Export {
         }
     }
 
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         let consistency = self.reading.level(None)?;
         let prefix = self.prefix.into_vec();
@@ -143,7 +143,7 @@ impl Export {
         let age_ms = export.staleness_ms();
         let mut sink = match (out, &self.file) {
             (Some(file), _) => Sink { skip: 1, keys, is_begun: true, ..Sink::new(Box::new(file)) },
-            // Only now, so that one which never began leaves no file.
+            // Created late, so an export that never started leaves no file.
             (None, Some(path)) => Sink::new(Box::new(create(path)?)),
             (None, None) => Sink::new(Box::new(io::stdout())),
         };
@@ -210,12 +210,12 @@ pub(super) fn is_key(line: &[u8]) -> bool {
     line.starts_with(b"{\"key") && !is_more(line)
 }
 
-/// Whether it goes on with the key of the line before: no text ends so.
+/// Whether it continues the previous key. No string value can end this way.
 pub(super) fn is_more(line: &[u8]) -> bool {
     line.trim_ascii_end().ends_with(b",\"more\":true}")
 }
 
-/// Returns what shows how far an export is, to whoever sits at a terminal.
+/// Returns a progress bar, if on a terminal.
 fn bar(quiet: bool) -> ProgressBar {
     if quiet {
         return ProgressBar::hidden();
@@ -224,7 +224,7 @@ fn bar(quiet: bool) -> ProgressBar {
     ProgressBar::no_length().with_style(style.expect("a template that a test shows"))
 }
 
-/// Opens a file where an export into it goes on, and drops what stands behind.
+/// Opens a file to resume an export, truncating it to the last cursor.
 fn reopen(path: &Path, prefix: &[u8]) -> Result<(File, Begun), CommandError> {
     let unusable = |error: &io::Error| unwritable(path, error);
     let mut file =
@@ -280,7 +280,7 @@ fn exported(keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64>) -> Outp
     Output::Data(Data::Exported { keys, file, staleness_ms })
 }
 
-/// Refuses a file that is there already.
+/// Rejects a file that is there already.
 fn is_free(path: &Path) -> Result<(), CommandError> {
     match path.symlink_metadata() {
         Ok(_there) => Err(unwritable(path, &io::ErrorKind::AlreadyExists.into())),
@@ -304,12 +304,12 @@ fn unwritable(path: &Path, error: &io::Error) -> CommandError {
     CommandError::Usage { what, advice: advice.to_owned() }
 }
 
-/// Whether the reader has seen enough, as `head` has.
+/// Whether the pipe was closed, as by `head`.
 fn is_left(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::BrokenPipe
 }
 
-/// Says that an export was cut. A file that has nothing to go on from is removed.
+/// Reports a truncated export, and removes a file that cannot be resumed.
 fn cut(why: &str, file: Option<&Path>, is_begun: bool) -> CommandError {
     let what = format!("the export was cut: {why}");
     match file {

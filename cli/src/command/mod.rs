@@ -1,5 +1,4 @@
-//! The commands: what was typed becomes an [`Output`], or an error with an
-//! exit code. One file per command.
+//! The CLI commands: each turns its arguments into an [`Output`], or an error with an exit code.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -103,7 +102,7 @@ impl Globals {
         if ca.or(cert).is_none() {
             return Ok(Client::new(&self.endpoints, self.timeout)?);
         }
-        // Who names none does not mean those without TLS.
+        // With TLS options, the default endpoints use TLS too.
         let usual =
             ENDPOINTS_DEFAULT.map(|endpoint| endpoint.trim_start_matches("http://").to_owned());
         let is_usual = self.endpoints == ENDPOINTS_DEFAULT;
@@ -192,7 +191,7 @@ pub enum CommandError {
     /// The call failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// There is no token to show.
+    /// The token cannot be loaded.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// A file for TLS cannot be used.
@@ -206,7 +205,7 @@ pub enum CommandError {
         /// What to type instead.
         advice: String,
     },
-    /// No node of a cluster said anything about shards.
+    /// No node reported any shards.
     #[error("{headline}")]
     Unseen {
         /// What was seen instead.
@@ -263,12 +262,12 @@ pub enum CommandError {
 }
 
 impl Command {
-    /// Carries out the command, prints its result, and returns what to exit with.
+    /// Executes the command, prints its result, and returns the exit code.
     pub fn run(self, globals: &Globals) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("this machine can make an event queue and a timer");
         let output = runtime.block_on(self.output(globals));
-        // A name that is still looked up, of a node that was not needed, holds up nobody.
+        // Do not wait for the DNS lookup of a node that was not needed.
         runtime.shutdown_background();
         end(output, globals)
     }
@@ -353,7 +352,7 @@ impl CommandError {
     }
 }
 
-/// Prints what came of a command, and returns what to exit with.
+/// Prints the result of a command, and returns the exit code.
 pub fn end(result: Result<Output, CommandError>, globals: &Globals) -> ExitCode {
     let exit = match result {
         Ok(output) => finish(&output, globals),
@@ -365,7 +364,7 @@ pub fn end(result: Result<Output, CommandError>, globals: &Globals) -> ExitCode 
     exit.into()
 }
 
-/// Returns an error with what state it leaves, and what to do next.
+/// Formats an error with the resulting state and advice.
 fn told(error: &CommandError, state: &str, advice: &str) -> String {
     let next = if advice.is_empty() { String::new() } else { format!("\n  next   {advice}") };
     format!("error: {error}\n  state  {state}{next}")
@@ -400,7 +399,7 @@ fn finish(output: &Output, globals: &Globals) -> Exit {
     }
     match written {
         Ok(()) => output.exit(),
-        // The reader has seen enough, as `head` has.
+        // The pipe was closed, as by `head`.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => output.exit(),
         Err(error) => {
             say(&format!("error: the result cannot be printed: {error}"));
@@ -409,7 +408,7 @@ fn finish(output: &Output, globals: &Globals) -> Exit {
     }
 }
 
-/// Talks to the person, if someone listens. `text` may hold what a key or a node says.
+/// Prints to standard error, escaped on a terminal because `text` may contain keys or server messages.
 fn say(text: &str) {
     let mut stderr = std::io::stderr();
     let text =

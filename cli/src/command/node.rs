@@ -1,6 +1,6 @@
-//! `steadfast node`, and the commands below it.
+//! `steadfast node` and `steadfast placement`
 //!
-//! How every change of the cluster's members is asked for.
+//! All membership changes share one flow:
 //!
 //! ```text
 //!   --dry-run    plan ---------------------------------------> shown
@@ -9,11 +9,9 @@
 //!                                                              '--> so already: nothing to do, or taken up
 //! ```
 //!
-//! The cluster checks each change again when it begins, so nothing depends on what was seen here.
+//! The cluster validates a change again when it starts, so nothing depends on what the client saw.
 //!
-//! Watching an operation until it ends. It needs nobody who does: whoever goes away changes nothing.
-//!
-//! `steadfast placement`
+//! An operation runs without its client: interrupting `--wait` changes nothing.
 
 use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
 use std::time::Duration;
@@ -31,7 +29,7 @@ use crate::output::membership::{Membership, question, sentence};
 use crate::output::style::{Format, Style};
 use crate::output::tables::size;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Lists the nodes of the cluster; adds, removes, replaces and drains them, while it serves.
 
@@ -72,7 +70,7 @@ pub enum Node {
 }
 
 impl Node {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         let (change, options) = match self {
             Self::List(command) => return command.run(client).await,
@@ -86,7 +84,7 @@ impl Node {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const ADD_HELP: &str = "\
 Takes a new node into the cluster, which gives it its share of replicas and leaders.
 
@@ -115,7 +113,7 @@ impl Add {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const DRAIN_HELP: &str = "\
 Has a node lead nothing and get no more replicas, so that it can be stopped and nobody notices.
 
@@ -143,7 +141,7 @@ impl Drain {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const REMOVE_HELP: &str = "\
 Takes a node out of the cluster, once its replicas are on other nodes.
 
@@ -172,7 +170,7 @@ impl Remove {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const REPLACE_HELP: &str = "\
 Has a new node take the place of another: it gets that one's replicas, and then that one goes.
 
@@ -204,7 +202,7 @@ impl Replace {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const UNDRAIN_HELP: &str = "\
 Takes a drain back: the node leads and gets replicas again.
 
@@ -230,7 +228,7 @@ impl Undrain {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const LIST_HELP: &str = "\
 Lists the nodes as one of them knows them: zone, replicas, lag, disk, version, last contact.
 
@@ -249,7 +247,7 @@ its replicas lacks. `steadfast cluster status` asks all nodes, and judges.";
 pub struct List {}
 
 impl List {
-    /// Carries it out.
+    /// Runs the command.
     async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let view = client.nodes().await?;
         if view.cluster.is_none() {
@@ -325,13 +323,13 @@ impl ChangeOptions {
     }
 }
 
-/// Whether nobody need be asked: it takes nothing from any node, and its opposite takes it back.
+/// Whether it needs no confirmation: it removes nothing and is reversible.
 fn is_harmless(change: &Change) -> bool {
     matches!(change, Change::Undrain { .. } | Change::Pause | Change::Resume)
 }
 
-/// Shows the plan, asks whether it is meant, and begins on that plan alone. The cluster's map changes all the
-/// time while replicas move, so what matters is whether another plan would say the same.
+/// Shows the plan, asks for confirmation, and starts only that plan. The cluster map changes
+/// constantly while replicas move, so an equivalent newer plan is accepted.
 async fn begin_as_shown(
     change: &Change,
     reason: Option<&str>,
@@ -370,7 +368,7 @@ async fn begin_as_shown(
     }
 }
 
-/// Whether who has agreed to one plan has agreed to the other.
+/// Whether confirming one plan also confirms the other.
 fn says_the_same(agreed: &Plan, plan: &Plan) -> bool {
     // Their bytes grow and shrink with the data.
     let moves = |plan: &Plan| -> Vec<_> {
@@ -380,7 +378,7 @@ fn says_the_same(agreed: &Plan, plan: &Plan) -> bool {
     (moves(agreed), &agreed.warnings) == (moves(plan), &plan.warnings)
 }
 
-/// Shows a plan and asks whether it is meant.
+/// Shows a plan and asks for confirmation.
 fn confirm(change: &Change, plan: &Plan) -> Result<(), CommandError> {
     let (change, plan) = (change.clone(), plan.clone());
     let question = question(&change);
@@ -403,13 +401,13 @@ fn is_yes(question: &str, answers: &mut impl BufRead) -> bool {
     read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
 }
 
-/// Time between two looks.
+/// Polling interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long nobody may answer before the operation is left to itself. A node that has not heard of it yet
-/// does not answer, either.
+/// How long to keep polling without a response. A node that does not know the operation yet counts
+/// as none.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Returns the operation as it was last seen: at its end, or still running where it was left to itself.
+/// Returns the operation's last known state: finished, or still running if the wait ended early.
 pub(in crate::command) async fn follow(
     client: &Client,
     begun: Operation,
@@ -417,7 +415,7 @@ pub(in crate::command) async fn follow(
 ) -> Operation {
     let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::new(0) };
     let mut seen = begun;
-    // Whoever has seen enough need not wait for a node that does not answer, either.
+    // Ctrl-C also interrupts a request to an unresponsive node.
     tokio::select! {
         () = watch(client, &mut seen, &bar) => {}
         _ = tokio::signal::ctrl_c() => {}
@@ -426,7 +424,7 @@ pub(in crate::command) async fn follow(
     seen
 }
 
-/// Looks at an operation until it ends, or nobody has known of it for long.
+/// Polls an operation until it ends or no node has reported it for too long.
 async fn watch(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
     let mut heard = Instant::now();
     while seen.state == State::Running && heard.elapsed() < SILENCE_MAX {
@@ -438,9 +436,9 @@ async fn watch(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
     }
 }
 
-/// Shows how far an operation is, to whoever sits at a terminal.
+/// Shows an operation's progress, if on a terminal.
 fn show(bar: &ProgressBar, operation: &Operation) {
-    // A drain waits for leaders, not for replicas that others have move.
+    // A drain waits for leadership transfers, not for other operations' replica moves.
     let moves = operation.kind != Kind::Drain;
     let count = |changes: u32| if moves { u64::from(changes) } else { 0 };
     let (made, left) = (count(operation.changes_made), count(operation.changes_left));
@@ -459,7 +457,7 @@ fn show(bar: &ProgressBar, operation: &Operation) {
     bar.set_position(made);
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const PLACEMENT_HELP: &str = "\
 Stops replicas from moving between nodes, and lets them move again.
 
@@ -495,7 +493,7 @@ pub enum Placement {
 }
 
 impl Placement {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         let (change, ask) = match self {
             Self::Pause(ask) => (Change::Pause, ask),

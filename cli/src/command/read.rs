@@ -1,6 +1,4 @@
-//! `steadfast get`, `steadfast mget`, `steadfast list`
-//!
-//! `steadfast watch`
+//! `steadfast get`, `steadfast mget`, `steadfast list`, `steadfast watch`
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write};
@@ -19,10 +17,10 @@ use crate::output::data::Data;
 use crate::output::style::Format;
 use crate::output::{Output, visible};
 
-/// How long to wait for a change when nobody says.
+/// How long to wait for a change by default.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const GET_HELP: &str = "\
 Reads a key.
 
@@ -112,7 +110,7 @@ impl Reading {
 }
 
 impl Get {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let level = self.reading.level(self.min_revision)?;
         let key = key_bytes(self.key)?;
@@ -142,7 +140,7 @@ impl Get {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const MGET_HELP: &str = "\
 Reads many keys at once, wherever they are.
 
@@ -166,7 +164,7 @@ pub struct Mget {
 }
 
 impl Mget {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let level = self.reading.level(None)?;
         let keys = self.keys.into_iter().map(key_bytes).collect::<Result<Vec<_>, _>>()?;
@@ -175,7 +173,7 @@ impl Mget {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const LIST_HELP: &str = "\
 Lists keys in order, over all shards.
 
@@ -204,7 +202,7 @@ pub struct List {
 }
 
 impl List {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let (prefix, values) = (self.prefix.into_vec(), self.values);
         let mut all = ListAnswer::default();
@@ -223,7 +221,7 @@ impl List {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const WATCH_HELP: &str = "\
 Prints changes of keys as they happen, until Ctrl-C.
 
@@ -253,7 +251,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(
         self,
         client: &Client,
@@ -274,7 +272,7 @@ impl Watch {
             let event = event.inspect_err(|_error| say(&how_to_resume(watch.position())))?;
             match print(&event, globals.output, &mut io::stdout().lock()) {
                 Ok(()) => {}
-                // The reader has seen enough, as `head` has.
+                // The pipe was closed, as by `head`.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Output::Streamed),
                 Err(error) => {
                     return Err(CommandError::Cut {

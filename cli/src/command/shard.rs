@@ -6,7 +6,7 @@ use super::cluster::survey::survey;
 use crate::client::Client;
 use crate::output::Output;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Looks at single shards, moves their leaders, snapshots them.
 
@@ -37,7 +37,7 @@ pub enum Shard {
 }
 
 impl Shard {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         match self {
             Self::List(command) => command.run(client).await,
@@ -72,7 +72,7 @@ fn numbered(text: &str, prefix: char) -> Option<u32> {
     digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// What `--help` says first.
+/// The long help text.
 const LIST_HELP: &str = "\
 Lists the shards: who leads each, who votes, and what it holds.
 
@@ -87,13 +87,13 @@ Asks every node for what it knows by itself: it works while nodes are down and w
 pub struct List {}
 
 impl List {
-    /// Carries it out.
+    /// Runs the command.
     async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Shards(shards(client).await?.shards))
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const SHOW_HELP: &str = "\
 Shows the replicas of a shard, each by its own word.
 
@@ -112,7 +112,7 @@ pub struct Show {
 }
 
 impl Show {
-    /// Carries it out.
+    /// Runs the command.
     async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let mut report = shards(client).await?;
         let known = report.shards.iter().map(|shard| format!("s{}", shard.id)).collect();
@@ -124,7 +124,7 @@ impl Show {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const SNAPSHOT_HELP: &str = "\
 Snapshots a shard now, so that its log can be freed.
 
@@ -144,13 +144,13 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Carries it out.
+    /// Runs the command.
     async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Snapshotted(client.snapshot(self.shard).await?))
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const TRANSFER_LEADER_HELP: &str = "\
 Makes a node lead a shard.
 
@@ -175,7 +175,7 @@ pub struct TransferLeader {
 }
 
 impl TransferLeader {
-    /// Carries it out.
+    /// Runs the command.
     async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Transferred(client.transfer_leader(self.shard, self.to).await?))
     }

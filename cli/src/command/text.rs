@@ -1,4 +1,4 @@
-//! Text as people's programs save it: UTF-8 or UTF-16, with or without a byte order mark.
+//! Decodes UTF-8 or UTF-16 text, with or without a byte order mark.
 
 use std::io::{self, BufReader, Cursor, Read};
 
@@ -16,7 +16,7 @@ pub(super) fn decoded<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read
         [0xef, 0xbb, 0xbf, ..] => (3, None),
         [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
         [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
-        // What is read here begins with ASCII.
+        // All supported formats start with ASCII.
         [1..=0xff, 0, 1..=0xff, 0] => (0, Some(u16::from_le_bytes)),
         [0, 1..=0xff, 0, 1..=0xff] => (0, Some(u16::from_be_bytes)),
         _ => (0, None),
@@ -41,7 +41,7 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<Vec<u8>> {
 struct Utf16<R> {
     source: R,
     unit: Unit,
-    /// The first unit of a letter whose second one is in the next block.
+    /// A high surrogate whose pair is in the next block.
     half: Option<u16>,
     /// What was decoded and not read yet.
     text: Cursor<Vec<u8>>,

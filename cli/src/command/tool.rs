@@ -1,7 +1,7 @@
-//! Commands that are programs of their own, beside `steadfast`: `steadfast NAME ...` runs `steadfast-NAME ...`.
+//! Support for external subcommands: `steadfast NAME ...` runs `steadfast-NAME ...`.
 //!
-//! Such a program takes what every command takes ([`Line`]), finds `steadfast` as that finds it ([`find`]), and
-//! tells what it takes to whoever completes commands ([`Description`]).
+//! Such a program accepts the global options ([`Line`]), locates its sibling executables
+//! ([`find`]), and describes its arguments for shell completion ([`Description`]).
 
 use std::env;
 use std::io::IsTerminal;
@@ -16,10 +16,10 @@ use tracing_subscriber::EnvFilter;
 
 use super::Globals;
 
-/// The one word that has such a program describe itself, as JSON.
+/// The argument that makes a tool describe itself as JSON.
 pub const DESCRIBE: &str = "--describe";
 
-/// Guesses of flags by people who know other programs, each with what it is called here.
+/// Flags that users know from other programs, with their equivalents here.
 const FLAGS: &[(&[&str], &str)] = &[
     (&["--json"], "-o json"),
     (&["--raw"], "-o raw"),
@@ -45,7 +45,7 @@ impl NotFound {
         "install the package, which has both, or build both: cargo build --workspace";
 }
 
-/// Finds a program that belongs to this one: beside it, or else in `PATH`.
+/// Finds a sibling executable: beside this one, or else in `PATH`.
 pub fn find(name: &str) -> Result<PathBuf, NotFound> {
     let own = env::current_exe().unwrap_or_default();
     let folder = own.parent().unwrap_or(Path::new("")).to_owned();
@@ -73,8 +73,7 @@ pub struct Line<C: clap::Subcommand> {
 }
 
 impl<C: clap::Subcommand> Line<C> {
-    /// Reads the words of this process, which is `steadfast NAME`. What is wrong with them, help and
-    /// descriptions are printed, and end it.
+    /// Parses the arguments of `steadfast NAME`. Prints and exits on errors, help and descriptions.
     #[expect(clippy::print_stdout, reason = "as clap does for help")]
     pub fn read(name: &'static str, about: &'static str, help: &'static str) -> Self {
         let command = Self::command().name(name).about(about);
@@ -99,7 +98,7 @@ impl<C: clap::Subcommand> Line<C> {
     }
 }
 
-/// Returns the command line without the variables that are empty: they say nothing.
+/// Returns the command with empty environment variables treated as unset.
 pub fn without_empty_variables(command: clap::Command) -> clap::Command {
     command.mut_args(|arg| {
         let variable = arg.get_env().and_then(env::var_os);
@@ -107,9 +106,9 @@ pub fn without_empty_variables(command: clap::Command) -> clap::Command {
     })
 }
 
-/// Returns what is wrong with the words alone: clap counts what the environment says as typed, so that
-/// it shows no help where there are none, and names flags in usages that nobody wants to read of.
-/// `words_alone`: the command line without variables.
+/// Returns the error for the arguments alone. clap treats environment values as typed arguments,
+/// which suppresses the help and clutters the usage line. `words_alone`: the command without
+/// variables.
 pub fn as_typed(error: clap::Error, words_alone: clap::Command) -> clap::Error {
     if !error.use_stderr() {
         return error;
@@ -117,7 +116,7 @@ pub fn as_typed(error: clap::Error, words_alone: clap::Command) -> clap::Error {
     words_alone.try_get_matches().err().unwrap_or(error)
 }
 
-/// Returns what was probably meant by a flag that there is not.
+/// Returns the likely intended flag for an unknown one.
 pub fn guess_flag(error: &clap::Error) -> Option<String> {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg) else { return None };
     let typed = typed.split('=').next().unwrap_or_default();
@@ -125,7 +124,7 @@ pub fn guess_flag(error: &clap::Error) -> Option<String> {
     found.map(|(_, meant)| (*meant).to_owned())
 }
 
-/// Has an error say what was probably meant, in place of what is written alike.
+/// Replaces clap's spelling-based suggestion.
 pub fn correct(error: &mut clap::Error, meant: &str) {
     for alike in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
         error.remove(alike);
@@ -134,7 +133,7 @@ pub fn correct(error: &mut clap::Error, meant: &str) {
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
 }
 
-/// Writes traces to standard error: what is wrong, and more if that is asked for.
+/// Logs warnings to standard error, and more on request.
 fn trace(verbose: u8, no_color: bool) {
     let default = match verbose {
         0 => "warn",
@@ -160,7 +159,7 @@ pub struct Description {
     commands: Vec<Self>,
 }
 
-/// A flag, an option or a place for a word.
+/// A flag, an option or a positional argument.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Argument {
     id: String,
@@ -197,7 +196,7 @@ impl Description {
         }
     }
 
-    /// Returns the command again, to be completed. Its texts are never freed.
+    /// Rebuilds the command for completion. Its strings are leaked.
     pub fn into_command(self) -> clap::Command {
         clap::Command::new(&*self.name.leak())
             .about(self.about)

@@ -9,10 +9,10 @@ use crate::client::Client;
 use crate::output::Output;
 use crate::output::users::Access;
 
-/// Most bytes that are read of a password's file: more than any password has.
+/// Maximum bytes that are read of a password's file: more than any password has.
 const PASSWORD_FILE_BYTES_MAX: u64 = 8 << 10;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const ROLE_HELP: &str = "\
 Says what users may do: on which keys, and by which commands.
 
@@ -23,7 +23,7 @@ Examples:
   steadfast role list
   steadfast role delete reports";
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const USER_HELP: &str = "\
 Manages the people and programs that log in. Changes hold for open connections, too.
 
@@ -34,7 +34,7 @@ Examples:
   steadfast user list
   steadfast user delete ada";
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const TOKEN_HELP: &str = "\
 Makes and revokes tokens. One serves as --token-file, as bearer token, and as password of Redis clients.
 
@@ -142,13 +142,13 @@ pub enum Token {
 }
 
 impl Role {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Access(match self {
             Self::List => Access::Roles(client.users().await?),
             Self::Set { name, read, write, watch, channels, commands, admin } => {
                 let rules = commands.join(",").replace(", ", ",");
-                // An empty rule is sent, and refused: none would allow all commands.
+                // An empty rule is sent so that it is rejected: no rule at all would allow every command.
                 let rules = rules.split([',', ' ']).filter(|_| !commands.is_empty());
                 let commands = rules.map(str::to_owned).collect();
                 let role = RoleRequest { admin, read, write, watch, channels, commands };
@@ -162,7 +162,7 @@ impl Role {
 }
 
 impl User {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Access(match self {
             Self::List => Access::Users(client.users().await?),
@@ -187,7 +187,7 @@ impl User {
 }
 
 impl Token {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Access(match self {
             Self::Create { user, name, ttl, overlap } => Access::Token(

@@ -18,7 +18,7 @@ use crate::client::{Client, incr};
 use crate::output::Output;
 use crate::output::data::Data;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const PUT_HELP: &str = "\
 Stores a value under a key.
 
@@ -60,7 +60,7 @@ pub struct Put {
 }
 
 impl Put {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let key = key_bytes(self.key)?;
         let value = if stands_alone(std::env::args_os()) {
@@ -78,7 +78,7 @@ impl Put {
     }
 }
 
-/// Whether one word alone stands behind `--`. Where the key does, too, `@` and `-` keep their meaning.
+/// Whether exactly one argument follows `--`. If the key does too, `@` and `-` keep their meaning.
 fn stands_alone(typed: impl Iterator<Item = OsString>) -> bool {
     typed.skip_while(|word| word != "--").skip(1).count() == 1
 }
@@ -139,7 +139,7 @@ fn usage(what: &str, advice: &str) -> CommandError {
     CommandError::Usage { what: what.to_owned(), advice: advice.to_owned() }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const DEL_HELP: &str = "\
 Deletes keys.
 
@@ -163,7 +163,7 @@ pub struct Del {
 }
 
 impl Del {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let mut keys = self.keys.into_iter().map(key_bytes).collect::<Result<Vec<_>, _>>()?;
         if 1 < keys.len() {
@@ -184,7 +184,7 @@ impl Del {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const INCR_HELP: &str = "\
 Adds to the number under a key, and prints the sum. A key that is not there counts as 0.
 
@@ -244,7 +244,7 @@ pub struct Incr {
 }
 
 impl Incr {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let key = key_bytes(self.key)?;
         let condition = match self.if_etag {
@@ -259,7 +259,7 @@ impl Incr {
     }
 }
 
-/// Reads a number that can be counted with.
+/// Parses a 64-bit integer.
 fn number(text: &str) -> Result<i64, String> {
     let no_number = |_| format!("it must be a whole number from {} to {}", i64::MIN, i64::MAX);
     text.parse().map_err(no_number)

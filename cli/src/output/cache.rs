@@ -1,6 +1,4 @@
-//! How the cluster does as a cache, printed.
-//!
-//! The settings of namespaces, printed.
+//! Prints cache statistics, top keys and namespaces.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +13,10 @@ use crate::api::namespace::{NamespaceStats, NamespacesView};
 /// Bytes of a MiB.
 const MIB: f64 = (1 << 20) as f64;
 
-/// How the whole cluster does.
+/// Cache statistics of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct CacheReport {
-    /// Which keys go when a node is full.
+    /// The eviction policy.
     pub policy: String,
     /// The part of all reads that found something. `None`: nobody has read.
     pub hit_ratio: Option<f64>,
@@ -32,9 +30,9 @@ pub struct CacheReport {
     pub bytes: u64,
     /// How full the fullest node is, from 0 to 1. `None`: none has a bound.
     pub fullest: Option<f64>,
-    /// Keys that went to make room, since the nodes started.
+    /// Keys evicted since the nodes started.
     pub evicted: u64,
-    /// Those that went because their time was over.
+    /// Keys expired.
     pub expired: u64,
     /// The counts of each namespace, by name.
     pub namespaces: BTreeMap<String, NamespaceStats>,
@@ -42,10 +40,10 @@ pub struct CacheReport {
     pub silent: Vec<String>,
 }
 
-/// The keys that stand out.
+/// The largest or most used keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TopReport {
-    /// Those keys, the first first.
+    /// Those keys, in rank order.
     pub keys: Vec<TopKey>,
     /// Nodes that did not answer, and why: keys of theirs are missing here.
     pub silent: Vec<String>,
@@ -81,7 +79,7 @@ impl CacheReport {
         }
     }
 
-    /// Returns it for people.
+    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         let percent = |part: f64| format!("{:.1} %", part * 100.0);
         let ratio = self.hit_ratio.map_or("no reads yet".to_owned(), |ratio| {
@@ -123,7 +121,7 @@ impl TopReport {
         Self { keys, silent }
     }
 
-    /// Returns it for people.
+    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         let row = |it: &TopKey| {
             let key = it.key.clone().or_else(|| it.key64.as_ref().map(|it| format!("key64:{it}")));

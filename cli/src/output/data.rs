@@ -1,6 +1,4 @@
-//! Results of commands about keys, beyond one value read, stored or deleted.
-//!
-//! Keys that an import could not take: how many, why, and which.
+//! Prints the results of multi-key commands, counters, exports and imports.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -33,23 +31,23 @@ pub enum Data {
         /// The sum.
         counted: Counted,
     },
-    /// A transaction was carried out.
+    /// A transaction was executed.
     Transacted(Transacted),
     /// Many keys were read.
     Many {
         /// Which ones.
         keys: Vec<Vec<u8>>,
-        /// What came of each.
+        /// The result of each.
         answer: ManyAnswer,
     },
-    /// Many operations were carried out.
+    /// Many operations were executed.
     Batched {
         /// The key of each.
         keys: Vec<Vec<u8>>,
-        /// What came of each.
+        /// The result of each.
         results: Vec<Item>,
     },
-    /// An operation was carried out.
+    /// An operation was executed.
     Commanded(Commanded),
     /// Keys were exported.
     Exported {
@@ -185,7 +183,7 @@ impl Data {
                 let revision = done.answer.revision.map(|revision| revision.0.to_string());
                 revision.unwrap_or_default().into_bytes()
             }
-            // No value needs an end of its own, and a text has no NUL.
+            // NUL-terminated, because values may contain newlines and text has no NUL.
             Self::Many { answer, .. } => {
                 answer.results.iter().map(value_bytes).collect::<Vec<_>>().join(&0)
             }
@@ -253,7 +251,7 @@ fn as_of(staleness_ms: Option<u64>) -> String {
     staleness_ms.map(said).unwrap_or_default()
 }
 
-/// Returns an answer's parts, of which a list has several. Nothing has none; in a list it keeps its place.
+/// Flattens a reply. A top-level nil has no parts; inside a list it keeps its position.
 fn words(word: &Word) -> Vec<Option<Vec<u8>>> {
     let part = |word: &Word| if *word == Word::Nil { vec![None] } else { words(word) };
     match word {
@@ -263,7 +261,7 @@ fn words(word: &Word) -> Vec<Option<Vec<u8>>> {
     }
 }
 
-/// Returns what to exit with where many operations were carried out: an unknown outcome is worst.
+/// Returns the exit code where many operations were executed: an unknown outcome is worst.
 fn worst(results: &[Item]) -> Exit {
     if results.iter().any(|item| item.outcome == ItemOutcome::Unknown) {
         return Exit::OutcomeUnknown;
@@ -287,7 +285,7 @@ fn failed(keys: &[Vec<u8>], results: &[Item]) -> Option<String> {
     (!failed.is_empty()).then(|| failed.join("\n"))
 }
 
-/// Returns what came of many, each with its key.
+/// Returns the result of many, each with its key.
 fn json_items(keys: &[Vec<u8>], results: &[Item]) -> Value {
     let item = |(key, item): (&Vec<u8>, &Item)| {
         let mut object = json!(item);
@@ -298,7 +296,7 @@ fn json_items(keys: &[Vec<u8>], results: &[Item]) -> Value {
     json!({ "results": results })
 }
 
-/// Returns a text, or the base64url of what is none, for people.
+/// Returns a text, or the base64url of what is none, for display.
 fn text_or_base64(text: Option<&String>, base64: Option<&String>) -> String {
     match (text, base64) {
         (Some(text), _) => text.clone(),
@@ -325,7 +323,7 @@ fn value_bytes(item: &Item) -> Vec<u8> {
     }
 }
 
-/// Returns what was read of one of many keys, for people.
+/// Returns what was read of one of many keys, for display.
 fn item_line(item: &Item) -> String {
     match (&item.result, &item.problem) {
         (Some(OpResult::Get(GetResult { value: Some(text), .. })), _) => text.clone(),
@@ -341,7 +339,7 @@ fn deleted(result: &DeleteResult) -> &'static str {
     if result.existed { "deleted" } else { "was not there" }
 }
 
-/// Returns what came of one operation, for people.
+/// Returns the result of one operation, for display.
 fn line(result: &OpResult) -> String {
     match result {
         OpResult::Get(GetResult { found: false, .. }) => "get     not there".to_owned(),
@@ -377,13 +375,13 @@ fn write_list(
     writeln!(out, "{}", tables::fitted(&["KEY", "VALUE"], rows, &[], style))
 }
 
-/// Most names that are kept for one reason.
+/// Maximum names that are kept for one reason.
 const NAMES_MAX: usize = 1_000;
 /// How much is kept of a name that no key can have here.
 const LONG_NAME_BYTES: usize = 64;
-/// Most names that are said of them.
+/// Maximum names that are said of them.
 const NAMES_SAID: usize = 10;
-/// Most reasons. What is beyond counts for the last one.
+/// Maximum reasons. What is beyond counts for the last one.
 const REASONS_MAX: usize = 30;
 
 /// What was left out, by reason.
@@ -393,7 +391,7 @@ pub struct SkippedKeys(Vec<Reason>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Reason {
-    /// What it says behind "keys", such as "of type hash".
+    /// The reason, as it follows "keys", such as "of type hash".
     why: String,
     keys: u64,
     /// The first of them, as a terminal may show them.
@@ -406,7 +404,7 @@ impl SkippedKeys {
         self.0.is_empty()
     }
 
-    /// Counts a key. `why` goes on behind "keys".
+    /// Counts a key. `why` follows "keys" in the message.
     pub fn add(&mut self, why: &str, key: &[u8]) {
         let reason = self.reason(why);
         reason.keys += 1;

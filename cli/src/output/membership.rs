@@ -1,4 +1,4 @@
-//! Results of commands that change who belongs to the cluster.
+//! Prints the results of membership changes.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub enum Membership {
         /// What it would do.
         plan: Plan,
     },
-    /// There was nothing to begin.
+    /// There was nothing to start.
     Already(Already),
     /// Something was asked for.
     Asked {
@@ -30,7 +30,7 @@ pub enum Membership {
         /// Whether its end was waited for.
         waited: bool,
     },
-    /// What was asked for of late, the latest last.
+    /// Recent operations, oldest first.
     History(Vec<Operation>),
 }
 
@@ -147,7 +147,7 @@ pub fn remaining(operation: &Operation) -> Option<String> {
     (0 < changes).then(|| format!("{}{bytes}", counted(changes as usize, "change")))
 }
 
-/// Asks whether a change is meant.
+/// Returns the confirmation prompt.
 pub fn question(change: &Change) -> String {
     match change {
         Change::Add { peer } => format!("Take the node at {peer} in?"),

@@ -64,22 +64,22 @@ pub enum Output {
     Membership(Membership),
     /// Who may do what.
     Access(users::Access),
-    /// A cluster exists.
+    /// A cluster was bootstrapped.
     Founded {
         /// Which one.
         answer: InitAnswer,
         /// How many nodes it has.
         count: usize,
     },
-    /// Which keys go when a node is full.
+    /// The eviction policy.
     Eviction(Eviction),
     /// These are the namespaces.
     Namespaces(NamespacesView),
-    /// How the cluster does as a cache.
+    /// Cache statistics.
     Cache(CacheReport),
     /// Keys that are largest, or used most.
     TopKeys(TopReport),
-    /// How the cluster is.
+    /// The cluster's status.
     Status(Report),
     /// Who leads and who follows.
     Topology(Report),
@@ -146,7 +146,7 @@ impl Output {
         }
     }
 
-    /// Returns what to say beside the result.
+    /// Returns the message for standard error.
     pub fn talk(&self) -> Option<String> {
         match self {
             Self::Read { key, read, .. } if read.found.is_none() => {
@@ -382,7 +382,7 @@ fn json_facts(facts: &Facts) -> Value {
     })
 }
 
-/// Adds bytes under `name`, or as base64url under `name` and 64 where they are no text.
+/// Adds bytes under `name`, or as base64url under `name` and 64 where they are not UTF-8.
 fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match shown(bytes) {
         Shown::Text(text) => object[name] = json!(text),

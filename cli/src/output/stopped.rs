@@ -1,4 +1,4 @@
-//! What was exported from nodes that do not run: how old it is, and how certain.
+//! Prints the summary of an offline export: its age and completeness.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ pub struct Stopped {
     pub missing: Vec<Missing>,
 }
 
-/// A shard, as its replica that had come furthest has it.
+/// A shard, as its most advanced replica has it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Shard {
     /// Which one.
@@ -43,7 +43,7 @@ pub struct Shard {
     pub uncommitted: u64,
     /// Whether the keys reflect those, too.
     pub with_uncommitted: bool,
-    /// What could not be read, so that something older had to do.
+    /// What was unreadable, forcing a fallback to older state.
     pub damaged: Vec<String>,
 }
 
@@ -66,7 +66,7 @@ impl Stopped {
         writeln!(out, "exported {} keys to {}\n\n{}", self.keys, file.display(), self.table(style))
     }
 
-    /// Says how certain it is. Where the lines went to standard output all else is said here, too.
+    /// Reports how complete the export is, plus the summary if the lines went to standard output.
     pub(super) fn talk(&self) -> Option<String> {
         let mut said = Vec::new();
         if self.file.is_none() {

@@ -1,4 +1,4 @@
-//! How results are printed, and what they are printed on.
+//! Output formats and terminal capabilities.
 
 use std::io::{self, IsTerminal};
 
@@ -16,9 +16,9 @@ pub enum Format {
 /// Where results go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
-    /// A person looks at them.
+    /// Whether it is a terminal.
     pub terminal: bool,
-    /// Colours are welcome.
+    /// Whether to use colours.
     pub colour: bool,
     /// Letters beyond ASCII are shown.
     pub unicode: bool,

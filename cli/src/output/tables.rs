@@ -1,6 +1,4 @@
-//! Tables, for people, on terminals of any width.
-//!
-//! The nodes of a cluster, as one of them knows them.
+//! Tables of nodes and shards that fit the terminal's width.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -42,7 +40,7 @@ pub(super) fn status(report: &Report, style: Style, out: &mut dyn Write) -> io::
     Ok(())
 }
 
-/// Returns what goes on or holds, each beside what to type next, or above it where that is too wide.
+/// Returns the notices, each with its suggested command beside it, or below if that is too wide.
 fn notices(notices: &[Notice], style: Style) -> String {
     let line = |notice: &Notice, pad: usize| {
         let does = if notice.undoes { "undo:  " } else { "follow:" };
@@ -160,8 +158,8 @@ fn behind(behind: &BTreeMap<u32, u64>) -> String {
 
 /// Returns a table that fits the terminal.
 ///
-/// The last column says what is wrong and stays. Those before it go, from the right, until the
-/// rest fits. If even the narrowest does not, its cells are wrapped.
+/// The last column holds the status and is kept. Others are dropped from the right until the table
+/// fits; failing that, cells wrap.
 pub(super) fn fitted(
     header: &[&str],
     rows: Vec<Vec<String>>,
@@ -285,7 +283,7 @@ fn node_row(node: &NodeDetails) -> Vec<String> {
     ]
 }
 
-/// Returns what a node's place in the cluster is called.
+/// Returns the name of a membership phase.
 pub(super) fn phase_name(phase: NodeState, leads_nothing: bool) -> &'static str {
     match phase {
         NodeState::Draining if leads_nothing => "drained",

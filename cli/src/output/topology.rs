@@ -7,7 +7,7 @@
 //!   n3    ?   ?   ?   ?     4 s ago
 //! ```
 //!
-//! As many shards as the terminal is wide stand side by side; the others follow below.
+//! Shards that do not fit the terminal's width continue in a block below.
 
 use std::io::{self, Write};
 
@@ -16,9 +16,9 @@ use super::tables;
 use crate::api::cluster::Role;
 use crate::command::cluster::report::{Node, Report, Shard};
 
-/// The width where nobody says how wide it is.
+/// The width by default how wide it is.
 const WIDTH_DEFAULT: usize = 80;
-/// The width of the column that says how old each node's word is.
+/// The width of the column with the age of each node's report.
 const AGE_WIDTH: usize = 12;
 
 /// What a node is in a shard.
@@ -163,7 +163,7 @@ fn drawn(mark: Mark, cell: usize, style: Style) -> String {
     format!("{}{blanks}", style.paint(colour, &sign))
 }
 
-/// Says how old a node's word is.
+/// Formats the age of a node's report.
 pub(super) fn age(age_ms: Option<u64>) -> String {
     match age_ms {
         None => "never".to_owned(),

@@ -6,7 +6,7 @@ use super::style::Style;
 use super::tables::fitted;
 use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 
-/// What came of a command about who may do what.
+/// The result of a command about who may do what.
 #[derive(Clone, Debug)]
 pub enum Access {
     /// These users.
@@ -20,7 +20,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// Returns what to say beside the result.
+    /// Returns the message for standard error.
     pub(super) fn talk(&self) -> Option<String> {
         let said = match self {
             Self::Users(view) | Self::Roles(view) if !view.login_required => {
@@ -32,7 +32,7 @@ impl Access {
         Some(said.to_owned())
     }
 
-    /// Returns it for people.
+    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         match self {
             Self::Users(view) => {

@@ -1,20 +1,19 @@
-//! Text for terminals. What keys, values and nodes say is shown there, and never obeyed.
+//! Escapes keys, values and server messages, so that they cannot inject terminal control sequences.
 
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Returns bytes as one line: letters as they are, and escapes for what a terminal obeys or what is no
-/// text.
+/// Returns bytes as one line, escaping control characters and invalid UTF-8.
 pub fn line(bytes: &[u8]) -> String {
     escape(bytes, |_, _| false)
 }
 
-/// Returns the same with the line ends and tabs that it has.
+/// The same, keeping newlines and tabs.
 pub fn text(bytes: &[u8]) -> String {
     escape(bytes, |c, next| matches!(c, '\n' | '\t') || (c == '\r' && next == Some('\n')))
 }
 
-/// Returns one line for a terminal, and for others what it is.
+/// Escapes for a terminal, and leaves the text unchanged otherwise.
 pub(super) fn line_at(terminal: bool, text: &str) -> Cow<'_, str> {
     if terminal { line(text.as_bytes()).into() } else { text.into() }
 }
@@ -41,8 +40,7 @@ fn escape(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool) -> String {
     shown
 }
 
-/// Whether terminals do something else than to show it: control characters, and those that change the
-/// direction of the text around them.
+/// Whether a terminal would interpret it: control characters and bidirectional overrides.
 fn is_obeyed(c: char) -> bool {
     let is_turn = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     c.is_control() || is_turn || matches!(c, '\u{2028}' | '\u{2029}')

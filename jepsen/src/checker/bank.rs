@@ -1,27 +1,27 @@
-//! Is no money made or lost, and is each reading of a bank of one state?
+//! The bank checker: money is conserved, and each read is a consistent snapshot.
 //!
-//! A transfer changes accounts that it has seen, if they still are as it saw them, all or none. A reading
-//! has all accounts at once. Each account holds its balance, and which transfer left it so, so it is
-//! known of each reading, and of each refusal, which transfers it saw, those of unknown outcome among them:
-//! one that was seen was carried out, and its version is known from then on.
+//! A transfer atomically updates two accounts if they are unchanged since it read them. A read
+//! returns all accounts. Each account stores its balance and the transfer that wrote it, so every
+//! read and failed transfer reveals which transfers it saw. An indeterminate transfer that was seen
+//! is known to have committed, and at which version.
 //!
-//! Whatever the server says of versions:
+//! Regardless of the versions that the server reports:
 //!
-//! 1. the balances of a reading add up to what the bank was opened with, and none is less than nothing;
-//! 2. what an account holds is what a transfer was to leave in it, that had begun and was not refused.
+//! 1. the balances of a read add up to the initial total, and none is negative;
+//! 2. each account holds what some transfer wrote that had been invoked and did not fail.
 //!
-//! And by the versions, which order transfers:
+//! Using the versions, which order transfers:
 //!
-//! 3. all that one transfer changed has one version, and no two transfers have the same;
-//! 4. a transfer finds its accounts as it counts on them: nobody changed one in between;
-//! 5. a reading is of one state: it shows no account older than it is where another account, or the
-//!    answer's own count, is of later;
-//! 6. no transfer and no reading is behind what was acknowledged, or read, before it began.
+//! 3. all writes of one transfer have the same version, and no two transfers share one;
+//! 4. a transfer's preconditions held: no account changed in between;
+//! 5. a read is a snapshot: no account is older than another account, or the response's own count,
+//!    implies;
+//! 6. no transfer or read is ordered before something acknowledged or read before its invocation.
 //!
-//! Together that is an order of all transfers that took effect and of all readings, legal and in real
-//! time: a proof, whoever supplied the versions. A transfer of unknown outcome that no reading saw is left out, for
-//! nothing that is known depends on it. It shows no loss if nobody read the bank after its last
-//! transfer: then the verdict is unknown.
+//! Together these give a legal, real-time order of all committed transfers and all reads, which is
+//! a proof even though the server supplied the versions. An indeterminate transfer that no read saw
+//! is omitted, because nothing observed depends on it. If no read follows the last transfer, a loss
+//! would be invisible and the verdict is unknown.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ use crate::checker::linearizable::promised;
 use crate::checker::{CounterExample, Finding, Verdict};
 use crate::history::{Account, Function, History, KeyId, Mode, Operation, Outcome, Value};
 
-/// Stands for all accounts, where one of them is named.
+/// A pseudo account index for the whole bank.
 const WHOLE: u32 = u32::MAX;
 
 /// A transfer, or the opening of a bank.
@@ -37,7 +37,7 @@ const WHOLE: u32 = u32::MAX;
 struct Transfer<'h> {
     place: usize,
     operation: &'h Operation,
-    /// The version of what it changed, and who says so first.
+    /// The version that it wrote, and the first operation to report that.
     version: Option<(u64, usize)>,
 }
 
@@ -61,7 +61,7 @@ struct Bank<'h> {
     versions: BTreeMap<u32, BTreeMap<u64, u64>>,
     /// What it was opened with.
     total: i64,
-    /// The first that is wrong.
+    /// The first violation.
     wrong: Option<(String, Vec<usize>)>,
 }
 
@@ -114,7 +114,7 @@ fn banks(history: &History) -> BTreeMap<KeyId, Bank<'_>> {
                 let made = operation.answer().and_then(|answer| answer.revision);
                 let version = made.map(|version| (version, place));
                 bank.transfers.insert(*by, Transfer { place, operation, version });
-                // One that counts on no account opens the bank, by whomever.
+                // A transfer without preconditions opens the bank.
                 let asked = &operation.accounts;
                 if !asked.is_empty() && asked.iter().all(|it| it.revision == 0) {
                     bank.total = asked.iter().map(|it| it.balance).sum();
@@ -183,8 +183,8 @@ impl Bank<'_> {
         }
     }
 
-    /// What was acknowledged has a version: without one it would be left out of the order, as if it were of
-    /// unknown outcome, and its loss be seen by nobody.
+    /// An acknowledged transfer must have a version, or it would be omitted from the order like an
+    /// indeterminate one, and its loss go unnoticed.
     fn check_versions(&mut self) {
         let acknowledged = |it: &&Transfer<'_>| it.operation.answer().is_some();
         let bare = self.transfers.values().filter(acknowledged).find(|it| it.version.is_none());
@@ -193,8 +193,8 @@ impl Bank<'_> {
         }
     }
 
-    /// Learns from readings which transfers of unknown outcome were carried out, and sees whether what they show
-    /// can be.
+    /// Infers from reads which indeterminate transfers committed, and validates what the reads
+    /// show.
     fn learn(&mut self) {
         for Reading { place, end, seen, .. } in self.readings.clone() {
             for it in seen {
@@ -226,7 +226,7 @@ impl Bank<'_> {
         }
     }
 
-    /// Puts the transfers that were carried out into the order of their versions.
+    /// Puts the transfers that were executed into the order of their versions.
     fn order(&mut self) {
         let mut all: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
         let mut twice = None;
@@ -247,7 +247,7 @@ impl Bank<'_> {
         }
     }
 
-    /// Sees whether each transfer found what it counts on.
+    /// Checks that each transfer's preconditions held.
     fn check_transfers(&mut self) {
         let mut wrong = None;
         for (by, transfer) in &self.transfers {
@@ -287,7 +287,7 @@ impl Bank<'_> {
         self.transfers.get(by).map(|it| it.place)
     }
 
-    /// Sees whether each reading is of one state.
+    /// Checks that each read is a snapshot.
     fn check_states(&mut self) {
         for Reading { place, upto, seen, .. } in self.readings.clone() {
             let accounts: Vec<u32> = self.versions.keys().copied().collect();
@@ -303,16 +303,16 @@ impl Bank<'_> {
         }
     }
 
-    /// Sees whether what ended before something began is not behind it.
+    /// Checks that the version order respects real time.
     fn check_real_time(&mut self) {
-        // Beginnings and ends, in their order; of each the operation, and what it has to do with versions.
+        // Invocations and completions in order, each with its operation and versions.
         let mut events: Vec<(u64, bool, usize, u32, u64)> = Vec::new();
         let mut add = |call: u64, end: u64, place: usize, account: u32, version: u64| {
             events.push((call, true, place, account, version));
             events.push((end, false, place, account, version));
         };
         for transfer in self.transfers.values() {
-            // One of unknown outcome took effect who knows when, but not before it began.
+            // An indeterminate one took effect at some time after its invocation.
             let Some((version, _)) = transfer.version.filter(|_| !transfer.is_refused()) else {
                 continue;
             };

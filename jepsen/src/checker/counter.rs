@@ -1,17 +1,20 @@
-//! Is each increment counted once?
+//! The counter checker: each increment is counted exactly once.
 //!
-//! Counters go up by one, so an answer says where its operation stands: whoever is told `n` made the `n`th
-//! increment that took effect, and whoever reads `n` came between it and the next. That is one order for all
-//! operations of a counter. It is legal if
+//! Counters grow by one, so a result fixes its operation's position: an increment that returns `n`
+//! was the `n`th to take effect, and a read of `n` lies between it and the next. This order is
+//! legal if
 //!
-//! 1. no two increments are told the same sum;
-//! 2. each sum that nobody was told, below one that somebody saw, is of an increment with an unknown outcome.
-//!    Of these the one that began first is taken first, which is as good as any: it fits wherever a later one
-//!    does. One too few means that something was counted twice, or although it was refused;
-//! 3. no operation stands behind one that began after it had ended: so nothing that was acknowledged is lost.
+//! 1. no two increments return the same sum;
+//! 2. each sum that no increment returned, below an observed one, belongs to an indeterminate
+//!    increment. These are used earliest first, which is optimal: an earlier one fits wherever a
+//!    later one does. Running out means that an increment was counted twice, or counted although it
+//!    failed;
+//! 3. no operation is ordered after one that was invoked after it completed, so nothing
+//!    acknowledged is lost.
 //!
-//! An order that is legal and respects real time is what linearizability asks for (Herlihy and Wing, 1990), and
-//! there is no other, but for reads of one sum. So this decides each counter, and relies on nothing but values.
+//! A legal order that respects real time is linearizability (Herlihy and Wing, 1990), and this is
+//! the only candidate, up to reads of the same sum. So the check is complete and relies only on
+//! values.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +24,7 @@ use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
 /// What is known of one counter.
 #[derive(Debug, Default)]
 pub(super) struct Counter {
-    /// Increments, and then reads, by the sum that they were told.
+    /// Increments, then reads, by the sum that they returned.
     pub(super) told: Vec<(u64, bool, usize)>,
     /// Increments with an unknown outcome.
     pub(super) unknown: Vec<usize>,
@@ -63,13 +66,13 @@ pub fn counter(history: &History) -> Option<Finding> {
 }
 
 impl Counter {
-    /// Goes through the one order that there can be.
+    /// Checks the only possible order.
     pub(super) fn check(&self, operations: &[Operation]) -> Result<(), (String, Vec<usize>)> {
         let mut unknown = self.unknown.iter();
         // The sum so far, and which operation so far began last.
         let (mut sum, mut latest) = (0, None::<usize>);
         for &(told, is_read, place) in &self.told {
-            // Its own increment is the last before the sum that it was told.
+            // Its own increment is the last one before the sum that it returned.
             let missing = told.saturating_sub(sum + u64::from(!is_read));
             let began_last = |one: &usize| operations[*one].call.index;
             for _ in 0..missing {

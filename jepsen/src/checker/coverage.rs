@@ -1,15 +1,13 @@
-//! Was enough done for green to mean anything?
+//! The coverage checker: did the run do enough for a pass to mean anything?
 //!
-//! A run in which nothing was acknowledged, or whose faults did nothing, shows nothing, however right
-//! its answers are. So there are least numbers of acknowledged operations: in all, of each function
-//! that was tried, in each phase (before the first fault, until the last healing, after it) and of
-//! each shard; of changes of leader, as terms of answers and replicas show them; and each fault must have *bitten*,
-//! by evidence that whoever broke things took down. Where members change, changes must have been made, and
-//! other faults must have come in the midst of one. Whatever is missed makes the verdict unknown.
-//! What the least is goes with the history (`judge.json`): a run writes down what it was asked for, so
-//! that a fault that was skipped, or that there was no time for, is missed whenever it is checked; and
-//! what there was: shards, modes of reading, nodes with replicas, and the mark of the end. A history
-//! does not show what it lacks by itself.
+//! A run with no acknowledged operations, or whose faults had no effect, proves nothing. So there
+//! are minimums for acknowledged operations (in total, per function, per shard, and before, during
+//! and after the faults) and for leader changes, and each fault needs evidence from the nemesis
+//! that it took effect (`bit`). With the membership nemesis, changes must have completed and other
+//! faults must have overlapped one. Any shortfall makes the verdict unknown. A history cannot show
+//! what it lacks, so the run stores its requirements beside it in `judge.json`: the requested
+//! faults, the shards, the read modes, the nodes with replicas, and whether there must be an end
+//! mark.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +19,7 @@ use crate::history::{
     Fault, Function, History, KeyId, Mode, Operation, Outcome, Term, Value, faults,
 };
 
-/// The least that is enough.
+/// The minimum coverage required.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Minima {
@@ -33,24 +31,24 @@ pub struct Minima {
     pub ok_per_phase: u64,
     /// Of each shard that answered.
     pub ok_per_shard: u64,
-    /// How many shards there are, from 1 on: each must have acknowledged something. 0: nobody knows.
+    /// The number of shards, each of which must have acknowledged something. 0: unknown.
     pub shards: u32,
     /// In which modes clients read: there must be an answer to a read in each.
     pub modes: BTreeSet<Mode>,
-    /// Nodes whose replicas must have told a hash of their state after the last healing.
+    /// Nodes whose replicas must report a state hash after the last heal.
     pub nodes: BTreeSet<u32>,
     /// Whether the history must have the mark of its end.
     pub ended: bool,
     /// Changes of leader, of all shards together.
     pub leader_changes: u64,
-    /// Faults of each kind that there is evidence of. A run has those that it was asked for here, so
-    /// that one that was skipped is missed.
+    /// Effective faults required, by kind. A run lists those it was asked for, so a skipped one is
+    /// noticed.
     pub faults: BTreeMap<String, u64>,
-    /// Keys that a read missed though nobody had removed what was written: only eviction does that.
+    /// Reads that missed a written key that nobody removed, which proves an eviction.
     pub evictions: u64,
-    /// Changes of members that the cluster made, drains aside.
+    /// Membership changes that the cluster made, drains aside.
     pub changes: u64,
-    /// Those of them, and drains, in the midst of which something else broke.
+    /// Membership changes, including drains, that overlapped another fault.
     pub changes_hit: u64,
 }
 
@@ -82,12 +80,12 @@ struct Counts {
     phases: BTreeMap<&'static str, u64>,
     shards: BTreeMap<u32, u64>,
     modes: BTreeMap<Mode, u64>,
-    /// How often each node told a hash after the last healing.
+    /// How often each node told a hash after the last heal.
     hashes: BTreeMap<u32, u64>,
     terms: BTreeSet<(u32, Term)>,
 }
 
-/// Changes of members that the cluster made.
+/// Membership changes that the cluster made.
 #[derive(Debug, Default)]
 struct Changes<'a> {
     made: BTreeMap<&'a str, u64>,
@@ -137,7 +135,7 @@ pub fn coverage(history: &History, minima: &Minima) -> Finding {
     let changes = Changes::of(&faults);
     least("changes of members".to_owned(), changes.moving(), minima.changes);
     least("changes of members hit midway".to_owned(), changes.hit, minima.changes_hit);
-    // One that is known to have come to nothing counts for nothing, and against nobody.
+    // A change known to have been rejected counts neither way.
     for fault in faults.iter().filter(|fault| fault.bit != Some(true) && !fault.void) {
         let (name, at_ms) = (&fault.name, fault.from_ns / 1_000_000);
         missed.push(format!("nothing shows that the {name} at {at_ms} ms did anything"));
@@ -162,8 +160,8 @@ pub fn coverage(history: &History, minima: &Minima) -> Finding {
     Finding { checker: "coverage", verdict, grounds }
 }
 
-/// Returns how many keys were surely evicted: a read missed one that had been written for good, and before it ended nobody
-/// had begun to remove any of its values.
+/// Counts definite evictions: a read missed a key written without a ttl, and no removal was invoked
+/// before it completed.
 fn evicted(history: &History) -> u64 {
     let mut written: BTreeMap<KeyId, u64> = BTreeMap::new();
     let mut removed: BTreeMap<KeyId, u64> = BTreeMap::new();
@@ -187,7 +185,7 @@ fn evicted(history: &History) -> u64 {
     of_keys().filter(misses).map(|(key, _)| key).collect::<BTreeSet<_>>().len() as u64
 }
 
-/// Why the history is not whole, if it is not.
+/// Why the history is incomplete, if it is.
 fn cut(history: &History, minima: &Minima) -> Option<String> {
     match history.cut_bytes {
         Some(bytes) => Some(format!(
@@ -266,7 +264,7 @@ impl<'a> Changes<'a> {
         self.made.iter().filter(|(kind, _)| **kind != "drain").map(|(_, count)| count).sum()
     }
 
-    /// Returns what a summary says of them, if there are some.
+    /// Returns their summary, if there are any.
     fn told(&self) -> String {
         let made: Vec<_> =
             self.made.iter().map(|(kind, count)| format!("{count} {kind}")).collect();

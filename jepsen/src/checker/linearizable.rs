@@ -1,20 +1,19 @@
-//! Is every key linearizable? Witness first, then zones, then search, key by key.
+//! The linearizability checker. For each key it tries the witness, then zones, then search.
 //!
 //! Linearizability is local (Herlihy and Wing, 1990): if every key is linearizable so is the whole, so
 //! keys are checked one by one, whatever shards they are in.
 //!
-//! *What counts.* Mutations that were acknowledged or may have happened, and reads that promise to be
-//! linearizable; asked again with lease reads among them, which promise the same while clocks keep
-//! their rate. Stale reads are for [`stale`](mod@super::stale). What an answer promises is what it says itself,
-//! which must not be less than what was asked for. A refused compare-and-swap counts
-//! as a read, for it shows the version that the key has: if the value of that is known. One that shows
-//! nothing says nothing.
+//! *What is checked.* Acknowledged and indeterminate mutations, and linearizable reads; a second
+//! pass adds lease reads, which promise the same while clock rates are bounded. Stale reads go to
+//! [`stale`](mod@super::stale). A response is held to the consistency it declares, which must be at
+//! least what was requested. A failed compare-and-swap reveals the key's version, so it counts as a
+//! read if that version's value is known.
 //!
-//! *Keys that expire.* That a value is gone says nothing by itself, so absences of such a key are
-//! left out here and checked with log time in [`ttl`](mod@super::ttl). What remains still must have an order.
+//! *Expiring keys.* Reads that find such a key absent are omitted here and checked against log time
+//! in [`ttl`](mod@super::ttl). The remaining operations must still be linearizable.
 //!
-//! *Keys that are evicted.* Any may vanish at any time, and stays away until it is written again. So who saw none is taken
-//! to have deleted it just then: that explains the absence whenever it vanished, and nothing else.
+//! *Evicted keys.* A key may vanish at any time and stays absent until rewritten. So a read that
+//! finds none is modelled as a delete, which explains that absence and nothing else.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +42,7 @@ pub struct Decision {
     pub by: Method,
     /// The answer.
     pub answer: Order,
-    /// Why the order that its answers claim proves nothing.
+    /// Why the order claimed by its responses is not a proof.
     pub refuted: Option<WitnessError>,
 }
 
@@ -52,9 +51,9 @@ pub struct Decision {
 pub enum Order {
     /// It is.
     Yes,
-    /// It is not; these operations are a place to look at.
+    /// It is not; these operations are a starting point.
     No(Vec<usize>),
-    /// Nobody knows: why.
+    /// Undecided, with the reason.
     GaveUp(&'static str),
 }
 
@@ -72,7 +71,7 @@ pub fn decide(ops: &[Op], budget: Budget) -> Decision {
     Decision { by, answer, refuted: Some(refuted) }
 }
 
-/// Looks around what refutes the witness first: a part without a legal order settles it, and takes no time.
+/// Searches first near where the witness failed: an illegal fragment settles the key cheaply.
 fn by_search(ops: &[Op], refuted: &WitnessError, budget: Budget) -> Order {
     let near = refuted.places();
     let brief = Budget { time: budget.time / 8, ..budget };
@@ -101,7 +100,7 @@ impl WitnessError {
     }
 }
 
-/// Checks all keys, with lease reads or without; also returns what was is_unknown of linearizable ones.
+/// Checks all keys, with or without lease reads. Also returns the false order claims of linearizable keys.
 pub fn linearizable(
     history: &History,
     registers: &[Register],
@@ -127,7 +126,7 @@ pub fn linearizable(
             Order::No(shown) if is_first => {
                 Verdict::Invalid(explain(history, &ops, &shown, budget))
             }
-            // One counter-example is enough; the count of the others is told.
+            // One counter-example is enough; the others are only counted.
             Order::No(_) => Verdict::Valid,
             Order::GaveUp(why) => Verdict::Unknown(format!(
                 "{}: {why} before {} operations were ordered",
@@ -181,7 +180,7 @@ fn key_of<'a>(history: &'a History, op: &Op) -> &'a str {
     history.operations[op.place].key.map_or("", |key| history.key(key))
 }
 
-/// A key that is linearizable although the order that its answers claim is none.
+/// A key that is linearizable, but not in the order that its responses claim.
 fn lie(history: &History, ops: &[Op], refuted: &WitnessError) -> Option<CounterExample> {
     let why = match refuted {
         WitnessError::Silent(_) => return None,
@@ -255,18 +254,18 @@ pub enum Step {
     Cas(Option<u64>, u64),
     /// Left nothing behind.
     Delete,
-    /// Saw anything but this value. Of foreign histories alone: of ours a refusal says what it saw.
+    /// Saw anything but this value. Only in foreign histories: our failures report what they saw.
     Refused(Option<u64>),
 }
 
 /// One operation on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Op {
-    /// Its place in [`History::operations`].
+    /// Its index in [`History::operations`].
     pub place: usize,
-    /// The place of its invocation among the events.
+    /// The event index of its invocation.
     pub call: u64,
-    /// The place of its end; `u64::MAX` if it is open.
+    /// The event index of its completion; `u64::MAX` if it is open.
     pub end: u64,
     /// What it did.
     pub step: Step,
@@ -285,7 +284,7 @@ pub struct Op {
 pub struct Register {
     /// Its operations, in the order of their invocations.
     pub ops: Vec<Op>,
-    /// Some of its values expire: nobody can tell from the values alone whether an absence is right.
+    /// Some of its values expire, so values alone cannot show whether an absence is legal.
     pub expires: bool,
     /// Some of its answered reads asked for a lease, or promise one.
     pub leased: bool,
@@ -302,7 +301,7 @@ impl Op {
         self.end < other.call
     }
 
-    /// Returns what it comes to where keys may vanish.
+    /// Returns the equivalent step when keys may be evicted.
     fn of_cache(self) -> Self {
         let step = match self.step {
             Step::Read(None) => Step::Delete,
@@ -372,8 +371,8 @@ pub fn promised(operation: &Operation) -> Option<Mode> {
     operation.answer().and_then(|answer| answer.mode).or(operation.mode)
 }
 
-/// Returns an operation as a step; `None` for one that did certainly nothing and saw nothing, is a
-/// read without an answer, or is no matter of registers.
+/// Converts an operation to a step. `None` if it had no effect and saw nothing, or is not a
+/// register operation.
 fn op(place: usize, operation: &Operation, versions: &Versions) -> Option<Op> {
     let (answer, step) = match &operation.outcome {
         Outcome::Ok(_, answer) => (Some(&**answer), step(operation, Some(answer))?),
@@ -394,8 +393,8 @@ fn op(place: usize, operation: &Operation, versions: &Versions) -> Option<Op> {
     })
 }
 
-/// What a condition that did not hold has seen: the version that it was refused with, and by that the
-/// value. `None`: of this version nobody knows the value.
+/// What a failed condition observed, derived from the reported version. `None`: that version's
+/// value is unknown.
 fn shown(operation: &Operation, answer: &Answer, versions: &Versions) -> Option<Step> {
     match answer.revision {
         None => Some(Step::Read(None)),
@@ -417,7 +416,7 @@ fn versions(history: &History) -> Versions {
             _ => continue,
         };
         if let Some(revision) = answer.revision {
-            // Two values of one version are for the certificate.
+            // Two values with one version are left to the certificate checker.
             versions.entry((key, revision)).or_insert(value);
         }
     }
@@ -463,8 +462,8 @@ impl Register {
     /// asked for, without open operations that nobody saw, and of a key that expires without what
     /// expiry can explain.
     ///
-    /// An open write whose value nobody saw, or counted on, can be left out: an order without it is
-    /// legal if one with it is, for where it was in effect nothing looked, and it need not be in one.
+    /// An open write whose value was never observed or expected can be dropped: it need not take
+    /// effect, and if an order with it is legal, so is the order without it.
     pub fn relevant(&self, history: &History, leases: bool) -> Vec<Op> {
         let lease = |op: &&Op| promised(&history.operations[op.place]) == Some(Mode::Lease);
         let mut ops: Vec<Op> = self.ops.iter().filter(|op| leases || !lease(op)).copied().collect();
@@ -494,7 +493,7 @@ pub fn without_unseen(ops: &mut Vec<Op>) {
             let unseen = op.made().is_some_and(|made| seen.binary_search(&made).is_err());
             !(op.is_open() && unseen)
         });
-        // One that was left out counted on another, which may be unseen now.
+        // Dropping one may leave the value that it expected unobserved.
         if ops.len() == before {
             return;
         }
@@ -515,12 +514,11 @@ pub struct Part {
 /// Operations are left out in ever smaller pieces, then one by one, as long as what remains has no
 /// legal order (Zeller and Hildebrandt's ddmin, 2002). At the end none can be left out.
 ///
-/// *Not every part says something about the whole*: without its write, any read is wrong. A part is
-/// taken only if it would have a legal order had the whole one. It holds, for each operation in it,
-/// whoever wrote the value that it saw; and for each that saw an absence every deletion that may
-/// explain it, which are those that began before it ended, unless a write that is in the part
-/// certainly came between. Whatever else is left out was seen by nobody in the part: taking it out of
-/// a legal order leaves a legal order.
+/// *Not every subset is evidence*: without its write, any read is illegal. A subset is used only if
+/// it is legal whenever the whole is. So it contains the writer of every value seen in it and, for
+/// every absence, each delete invoked before that read ended, unless a write in the subset
+/// definitely came between. Everything else was unobserved in the subset, so removing it keeps a
+/// legal order legal.
 ///
 /// Returns a part of `ops` that has no legal order, if one can be shown within the budget: around the
 /// operations `hint`, or else in the whole.
@@ -578,7 +576,7 @@ impl Whole<'_> {
         progress
     }
 
-    /// Adds what a part must hold to say something about the whole.
+    /// Adds the operations that a subset needs to be valid evidence.
     fn closed(&self, mut kept: Vec<bool>) -> Vec<bool> {
         let mut new: Vec<usize> = (0..kept.len()).filter(|&i| kept[i]).collect();
         while let Some(i) = new.pop() {
@@ -634,7 +632,7 @@ impl Whole<'_> {
         }
     }
 
-    /// What one look at a part may take.
+    /// The remaining budget for one search.
     fn left(&self) -> Budget {
         let time = self.budget.time.saturating_sub(self.watch.elapsed());
         Budget { time: time.min(self.budget.time / 4), ..self.budget }

@@ -1,7 +1,7 @@
 //! Checkers of lists and queues. Items are unique, so each names the push that it came from.
 //!
-//! **`append`.** An append is told its position, and a read shows the position of each item. If they all agree, what is
-//! left to check is the list's length, which is a counter: [`mod@super::counter`] decides whether that is linearizable.
+//! **`append`.** An append returns its position, and a read shows each item's position. If these
+//! agree, only the list's length remains to be checked, as a counter: see [`mod@super::counter`].
 //!
 //! **`queue`.** Each pop proves that certain items were gone when it ended: those acknowledged before its own item was
 //! pushed or, if it found the queue empty, before it began. Each of them must have been delivered by a pop that had
@@ -16,7 +16,7 @@ use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
 /// What is wrong, and the operations that show it.
 type Violation = (String, Vec<usize>);
 
-/// The operations on one key that may have taken effect, by their places in the history.
+/// The operations on one key that may have taken effect, by history index.
 #[derive(Debug, Default)]
 struct List {
     /// By item.
@@ -35,7 +35,7 @@ pub fn queue(history: &History) -> Option<Finding> {
     check(history, "queue", [Function::Enqueue, Function::Dequeue], List::check_queue)
 }
 
-/// `judge` returns how many acknowledged items of a list nobody looked for afterwards.
+/// `judge` returns how many acknowledged items of a list were never checked by a later operation.
 fn check(
     history: &History,
     checker: &'static str,
@@ -114,7 +114,7 @@ impl List {
     }
 
     fn check_queue(&self, all: &[Operation]) -> Result<usize, Violation> {
-        // A proof is a moment and a pop: what was acknowledged before the one was gone when the other ended.
+        // A proof is a time and a pop: items acknowledged before that time were gone when the pop ended.
         let (mut delivered, mut proofs, mut unknown) = (BTreeMap::new(), Vec::new(), Vec::new());
         for &pop in &self.observers {
             match result(&all[pop]) {

@@ -1,4 +1,4 @@
-//! Checkers: functions from a history to a [`Verdict`], each with its grounds.
+//! Checkers: functions from a history to a [`Verdict`] and its justification.
 //!
 //! ```text
 //!   linearizable   per key: witness -> zones -> search            every read but a stale one
@@ -8,28 +8,28 @@
 //!   certificate    revisions and counts order what they say they order
 //!   monotonic      a shard's count and time never go back
 //!   stale          an answer is as old as it admits, and no older
-//!   ttl            a key expires by log time, not earlier, not later, and for ever
+//!   ttl            a key expires by log time, neither early nor late, and stays expired
 //!   counter        each increment is counted once
-//!   set            what was added is in each later reading of the set
-//!   bank           no money is made or lost, and each reading of a bank is of one state
+//!   set            what was added is in each later read of the set
+//!   bank           no money is made or lost, and each read of a bank is a snapshot
 //!   append         appends and reads of a list are linearizable
 //!   queue          each item is delivered once and in order, unless a pop had an unknown outcome
 //!   replicas       those of a shard that applied the same entries have the same state
-//!   liveness       after the healing, every shard serves again
-//!   coverage       enough was done, under faults that bit, for green to mean anything
+//!   liveness       after the last heal, every shard serves again
+//!   coverage       enough operations and effective faults for a pass to mean anything
 //!   minimise       the shortest part of a history that is still a violation
 //! ```
 //!
 //! # Invariants
 //!
-//! 1. *No false alarm*: `Invalid` is said only of a history that no correct system can produce. It
-//!    holds a counter-example, which a reader can check by hand.
-//! 2. *No false comfort*: `Valid` means proven, by an argument that does not trust the server. What
-//!    could not be decided in the time and memory that there are is `Unknown`, which is never green.
-//! 3. An operation that was refused (`fail`) never took effect; one that is open may have taken effect
-//!    at any time since its invocation, or may do so later, or never; a read that is open says nothing.
-//! 4. *Before* is by the place of events in the history, not by their times: no two share a place. Where
-//!    an answer speaks of milliseconds (age, log time) those are compared.
+//! 1. *No false positives*: `Invalid` means that no correct system can produce the history. It
+//!    carries a counter-example that can be checked by hand.
+//! 2. *No false negatives*: `Valid` means proven, without trusting the server. Whatever cannot be
+//!    decided within the time and memory budget is `Unknown`, which never passes.
+//! 3. A failed operation (`fail`) never took effect. An open (indeterminate) one may take effect at
+//!    any time after its invocation, or never. An open read carries no information.
+//! 4. *Before* refers to event indexes, which are unique, not to time stamps. Milliseconds are
+//!    compared only where a response reports them (staleness, log time).
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ pub enum Verdict {
     Valid,
     /// Proven wrong.
     Invalid(CounterExample),
-    /// Neither: why.
+    /// Undecided, with the reason.
     Unknown(String),
 }
 
@@ -93,12 +93,12 @@ pub struct Finding {
     pub checker: &'static str,
     /// What it found.
     pub verdict: Verdict,
-    /// How it came to it: counts, for people.
+    /// Supporting counts, for people.
     pub grounds: String,
 }
 
 impl Verdict {
-    /// Returns the graver one: a violation, then what is unknown, then what is right.
+    /// Returns the more severe verdict: invalid, then unknown, then valid.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         match (&self, &other) {
@@ -130,7 +130,7 @@ impl CounterExample {
     }
 }
 
-/// How to check: what a run demands of itself, kept beside its history.
+/// Checker settings, stored beside the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
@@ -140,13 +140,13 @@ pub struct Settings {
     pub search_bytes: usize,
     /// How much two clocks may differ over the age of a stale answer.
     pub clock_allowance_ms: u64,
-    /// How long a shard has to serve again after the healing.
+    /// How long a shard has to serve again after the heal.
     pub patience_ms: u64,
     /// Whether answers name versions, as those over HTTP do: then they are checked, too.
     pub versions: bool,
-    /// Whether the cluster makes room, so that any key may vanish at any time.
+    /// Whether the cluster evicts, so any key may vanish at any time.
     pub evicts: bool,
-    /// The least that must have been done.
+    /// The minimum coverage.
     pub minima: Minima,
 }
 
@@ -167,13 +167,13 @@ impl Default for Settings {
 /// What all checkers found.
 #[derive(Clone, Debug)]
 pub struct Results {
-    /// The gravest of all verdicts.
+    /// The most severe verdict.
     pub verdict: Verdict,
     /// Each of them.
     pub findings: Vec<Finding>,
 }
 
-/// Checks a history by every checker that it gives work to.
+/// Runs every checker that applies to a history.
 pub fn check(history: &History, settings: &Settings) -> Results {
     let time = Duration::from_millis(settings.search_ms);
     let budget = Budget { time, memory_bytes: settings.search_bytes };

@@ -1,23 +1,21 @@
-//! Is what was added to the set in each later reading of it?
+//! The set checker: every added element appears in every later read.
 //!
-//! Nothing is ever removed, so an element is *known* from where its addition was acknowledged, or from
-//! where the first reading ended that saw it, even if nobody knows what became of its addition. Each
-//! reading that begins after that must hold it. As Jepsen's set-full has it, an element that a reading
-//! lacks is
+//! Nothing is removed, so an element is *known* once its add is acknowledged or a read that saw it
+//! completes, even if the add is indeterminate. Every read invoked after that must contain it. As
+//! in Jepsen's set-full, a missing element is
 //!
-//! - *lost* if no reading that began later holds it,
-//! - *stale* if one does, which is as wrong, for readings are linearizable per element.
+//! - *lost* if no later read contains it,
+//! - *stale* if one does, which is equally a violation, because reads are linearizable per element.
 //!
-//! An element that nobody added, whose addition was refused, or that was seen before its addition
-//! began, is *unexpected*; one that a reading has twice is *doubled*. Elements that no reading could
-//! have seen are *never read*: if there is one, the verdict is unknown.
+//! An element that was never added, whose add failed, or that was seen before its add was invoked,
+//! is *unexpected*; one that appears twice in a read is *doubled*. Elements that no read could have
+//! seen are *never read*, and make the verdict unknown.
 //!
-//! A reading goes key by key, or is a page of a list: of the keys after the last one of the page before,
-//! to its own last one; without a page after it, of all that follow. No snapshot is asked for, neither
-//! of pages together nor of the shards of one. A page reflects what was acknowledged before it was asked
-//! for, and keys ascend, within a page and from page to page, which is why no element comes twice.
-//! After a page without elements the one that follows begins nobody knows where: it is held to what was
-//! known when the empty one was asked for.
+//! A read fetches keys individually or is one page of a listing. A page covers the keys after the
+//! previous page's last key up to its own, or to the end if it is the last page. Snapshots are not
+//! required across pages or shards: a page reflects what was acknowledged before it was requested,
+//! and keys ascend within and across pages. After an empty page the next one's start is unknown, so
+//! it is held to what was known when the empty page was requested.
 
 use std::collections::BTreeMap;
 
@@ -29,10 +27,10 @@ use crate::history::{Function, History, Mode, Operation, Outcome, Value};
 struct Element<'h> {
     place: usize,
     key: &'h str,
-    /// Where its addition began.
+    /// The invocation index of its add.
     call: u64,
     refused: bool,
-    /// From where on each reading must hold it, and whose end that is.
+    /// The index from which every read must contain it, and the operation that completed there.
     known: Option<(u64, usize)>,
     /// The last reading that held it began here.
     last_held: Option<u64>,
@@ -48,7 +46,7 @@ struct Reading<'h> {
     call: u64,
     end: u64,
     seen: &'h [u64],
-    /// What was known here must be in it.
+    /// It must contain whatever was known at this index.
     since: u64,
     page: Option<Page>,
 }
@@ -139,7 +137,7 @@ fn elements(history: &History) -> Elements<'_> {
 /// Returns all readings that were answered, in the order of their calls.
 fn readings(history: &History) -> Vec<Reading<'_>> {
     let mut readings = Vec::new();
-    // Of each client: after which element its last page had none, and since when it is there.
+    // Per client: the element after which its last page was empty, and since when.
     let mut empty: BTreeMap<u64, (Option<u64>, u64)> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         let Some((end, seen)) = reading(operation) else { continue };
@@ -200,7 +198,7 @@ impl Reading<'_> {
             (true, Some(last)) => upto(last),
             (true, None) => None,
         };
-        // An element that nobody added is told as such, and where its key is nobody knows.
+        // An unexpected element is reported separately; its key's position is unknown.
         begins.zip(ends).and_then(|(begins, ends)| by_key.get(begins..ends)).unwrap_or_default()
     }
 }

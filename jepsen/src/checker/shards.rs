@@ -1,5 +1,5 @@
-//! What answers and replicas say of a shard, and whether it can be: revisions and counts ([`certificate`]), time
-//! ([`monotonic`]), equal states ([`replicas`]), and service after the healing ([`liveness`]).
+//! Per-shard checkers: revisions and counts ([`certificate`]), time ([`monotonic`]), replica
+//! convergence ([`replicas`]), and recovery after healing ([`liveness`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,16 +8,16 @@ use crate::checker::linearizable::promised;
 use crate::checker::{CounterExample, Finding, Verdict};
 use crate::history::{Answer, Function, History, Mode, Operation, Outcome, Term, Value};
 
-/// Do revisions and counts say what they are documented to say?
+/// The certificate checker: revisions and counts mean what the docs say.
 ///
-/// Clients build on them: a revision serves as a fencing token, two answers of a shard are ordered by
-/// their counts. Checked are, over acknowledged answers:
+/// Clients rely on them: a revision is a fencing token, and counts order a shard's responses. For
+/// acknowledged responses:
 ///
-/// 1. the order that they claim is one (per key, by [`super::solvers::witness`]): a key that is linearizable
-///    only in another order is a violation of this promise, though not of linearizability;
+/// 1. the order that they claim is legal (per key, by [`super::solvers::witness`]); a key that is
+///    linearizable only in another order violates this, though not linearizability;
 /// 2. no two mutations of a shard have one revision, deletions among them;
-/// 3. a revision is not above the count of its answer, and what a mutation made is just at it;
-/// 4. a compare-and-swap that is refused shows another version than the one it counted on.
+/// 3. a revision is at most its response's count, and equal to it for a mutation;
+/// 4. a failed compare-and-swap reports a version other than the expected one.
 ///
 /// Checks the claims of all answers. `false_claims` are those of linearizable keys.
 pub fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Finding {
@@ -37,7 +37,7 @@ pub fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Find
         let Some((shard, revision)) = answer.shard.zip(answer.revision) else { continue };
         claims += 1;
         let mutates = match operation.function {
-            // A deletion that found nothing is none, and names no revision.
+            // A delete that found nothing is not a mutation and has no revision.
             Function::Write
             | Function::Cas
             | Function::Add
@@ -80,8 +80,8 @@ pub fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Find
     Finding { checker: "certificate", verdict, grounds: format!("{claims} revisions{wrong}") }
 }
 
-/// The version that a compare-and-swap was to find; none: no key. One that does not say which counts on
-/// a version that there is not.
+/// The version that a compare-and-swap expected; `None`: no key. If unspecified, a version that
+/// does not exist.
 fn counted_on(operation: &Operation) -> Option<u64> {
     match operation.value {
         Value::Pair(None, _) => None,
@@ -118,12 +118,11 @@ fn claims(answer: &Answer) -> impl Iterator<Item = Claim> {
 
 /// Does a shard's time go forward?
 ///
-/// The count of mutations and the clock of a shard are part of its replicated state, and neither ever
-/// decreases. Linearizable and lease answers, and those to mutations, are as of a state that holds all
-/// that was acknowledged before they were asked for. So of two of them of one shard, one of which ended
-/// before the other began, whichever nodes gave them, the later shows no smaller count and no earlier
-/// clock. This is checked for all such pairs at once: against the highest that ended before an
-/// operation began. Stale answers promise nothing of it.
+/// A shard's mutation count and clock are replicated state and never decrease. Responses to
+/// mutations and to linearizable and lease reads reflect everything acknowledged before their
+/// invocation. So if one completed before another began, on any nodes, the later shows no smaller
+/// count or earlier clock. All pairs are checked at once by tracking the maximum. Stale reads are
+/// exempt.
 ///
 /// It relies on answers naming their shard, and on nothing else.
 ///
@@ -181,9 +180,9 @@ type Same<'a> = BTreeMap<u32, (Term, &'a str)>;
 /// entry has one index have that entry, of one term, in common, and one state. Each tells a hash of its
 /// state and the entry that this is as of; answers are compared by that entry, whenever they came.
 ///
-/// It finds what no client may ever read: a replica that went its own way and does not lead. It proves
-/// something of a replica only once that was compared with another one as of the same entry, after all
-/// was healed. One that never was leaves the verdict unknown.
+/// This finds divergence that no client may ever read, on a follower. A replica counts as verified
+/// only once it was compared with another at the same entry after the last heal; otherwise the
+/// verdict is unknown.
 ///
 /// Checks all comparisons, if there are some.
 pub fn replicas(history: &History) -> Option<Finding> {
@@ -206,8 +205,8 @@ pub fn replicas(history: &History) -> Option<Finding> {
             };
             let same = states.entry((shard, index)).or_default();
             for (&other, &(other_term, other_hash)) in same.iter() {
-                // With itself, before and after a restart, it is worth as much, but proves nothing of
-                // the others.
+                // Comparing it with itself across a restart is a valid check, but says nothing
+                // about the others.
                 let is_other = other != replica.node;
                 count += usize::from(is_other);
                 if is_last && is_other {
@@ -245,11 +244,11 @@ pub fn replicas(history: &History) -> Option<Finding> {
 
 /// Does every shard serve again once everything is healed?
 ///
-/// After the last healing each shard that the history knows has a while to answer one operation that
-/// needs a majority: a mutation, or a read that is not stale. One that had the time and did not is a
-/// violation, for nothing was broken any more; one for which the history ends too early is unknown.
+/// After the last heal, each shard in the history must serve one quorum operation (a mutation or a
+/// non-stale read) within a time limit. Failing that is a violation; if the history ends too early,
+/// the verdict is unknown.
 ///
-/// Checks what came after the last healing, if anything was broken.
+/// Checks what came after the last heal, if anything was broken.
 pub fn liveness(history: &History, patience: Duration) -> Option<Finding> {
     if history.faults.is_empty() {
         return None;
@@ -259,7 +258,7 @@ pub fn liveness(history: &History, patience: Duration) -> Option<Finding> {
         let verdict = Verdict::Unknown("nothing was healed".to_owned());
         return Some(Finding { checker: "liveness", verdict, grounds: String::new() });
     };
-    // Of each shard: when it answered first after the healing.
+    // Of each shard: when it answered first after the heal.
     let mut shards: BTreeMap<u32, Option<u64>> = BTreeMap::new();
     for operation in &history.operations {
         let Outcome::Ok(end, answer) = &operation.outcome else { continue };

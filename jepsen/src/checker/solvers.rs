@@ -6,16 +6,16 @@ use std::time::Duration;
 use crate::checker::linearizable::{Op, Step};
 use crate::history::Stopwatch;
 
-/// Why a claimed order proves nothing. Operations are places in the input.
+/// Why a claimed order is not a proof. Operations are indexes into the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WitnessError {
-    /// Some answers claim nothing: the history is not of a system that does.
+    /// Some responses carry no versions, as in a foreign history.
     Silent(usize),
     /// Two answers name different versions of one value.
     Versions(usize, usize),
-    /// The first ended before the second began, but is claimed to stand behind it.
+    /// The first completed before the second began, but is ordered after it.
     Order(usize, usize),
-    /// It cannot happen where it stands, which is behind the second.
+    /// The first is illegal at its position, after the second.
     Illegal(usize, Option<usize>),
 }
 
@@ -31,17 +31,17 @@ type Position = (u64, u64, u8, u64);
 ///
 /// 1. taken in this order, every operation is legal for a register that is absent at first, and every
 ///    read shows the version that the order gives its value;
-/// 2. no operation stands behind one that began after it had ended.
+/// 2. no operation is ordered after one that was invoked after it completed.
 ///
 /// An order with these two properties is what linearizability asks for (Herlihy and Wing, 1990), so a
 /// witness that holds is a *proof*, whoever supplied it: the server is not trusted. One that fails
 /// proves nothing about the register, only that the claim is wrong; then others decide.
 ///
-/// Open operations claim nothing. A write among them stands at the version that reads of its value
-/// name; one that nothing but a compare-and-swap saw is taken right before it, and an open deletion,
-/// earliest first, where something saw an absence that nothing else explains. (As late as possible is
-/// best: an operation that began too late for its place is too late for each earlier one. And the
-/// earliest deletion is as good as any: it fits wherever a later one does.)
+/// Open operations claim nothing. An open write is placed at the version that reads of its value
+/// report, or right before the compare-and-swap that alone saw it. Open deletes, earliest first,
+/// are placed where an absence has no other explanation. (Placing as late as possible is optimal:
+/// an operation invoked too late for a position is too late for every earlier one. And the earliest
+/// delete fits wherever a later one does.)
 ///
 /// The same idea checks etcd's robustness tests, Redpanda's (Gobekli) and Jepsen's versioned register.
 ///
@@ -126,7 +126,7 @@ struct Walk<'a> {
     mutated: Option<usize>,
     /// The latest beginning so far, and whose.
     last_call: (u64, Option<usize>),
-    /// Where the open deletions began that are not taken yet, the earliest last.
+    /// Invocation indexes of the unused open deletes, earliest last.
     deletions: Vec<u64>,
 }
 
@@ -175,7 +175,7 @@ pub enum Zones {
     Linearizable,
     /// There is none; these operations, by their places in the input, show it.
     Illegal(Vec<usize>),
-    /// There are values that were written twice, or steps other than reads and writes.
+    /// Not applicable: a value was written twice, or there are steps other than reads and writes.
     Beyond,
 }
 
@@ -211,7 +211,7 @@ impl Cluster {
     }
 }
 
-/// A place of an event: 0 is before the first.
+/// A shifted event index: 0 is before the first event.
 fn after_zero(place: u64) -> u64 {
     place.saturating_add(1)
 }
@@ -302,7 +302,7 @@ pub enum Search {
     GaveUp(&'static str),
 }
 
-/// How many choices are made between two looks at the clock.
+/// Choices between two checks of the clock.
 const CHOICES_PER_LOOK: u32 = 1 << 10;
 
 /// Decides any register, if time and memory suffice: a search for a legal order.
@@ -353,7 +353,7 @@ struct Entry {
     after: usize,
 }
 
-/// A choice, and what it takes to take it back.
+/// A choice, with what is needed to backtrack.
 #[derive(Clone, Copy, Debug)]
 struct Choice {
     op: usize,
@@ -362,7 +362,7 @@ struct Choice {
     beyond: usize,
 }
 
-/// A set of ordered operations with the state that they lead to.
+/// A memo entry: a set of linearized operations and the resulting state.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Tried {
     state: Option<u64>,
@@ -457,7 +457,7 @@ impl<'a> Tree<'a> {
         None
     }
 
-    /// Puts an operation next in the order, unless that was tried.
+    /// Linearizes an operation next, unless that state was already visited.
     fn choose(&mut self, op: usize, next: Option<u64>) -> bool {
         let choice = Choice { op, state: self.state, first: self.first, beyond: self.beyond };
         self.mark(op, next);

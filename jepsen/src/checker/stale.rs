@@ -1,22 +1,21 @@
-//! Is a stale answer no older than it admits, and not from the future?
+//! The stale-read checker: a response is no older than it declares, and not from the future.
 //!
-//! A stale read promises every write that was acknowledged `staleness_ms` before the answer, or
-//! earlier. It was answered at some moment after it was invoked. So, with the shard's count `applied`
-//! of the answer and an allowance for the rate of two clocks:
+//! A stale read promises every write acknowledged at least `staleness_ms` before the response.
+//! Given the response's mutation count `applied` and an allowance for clock drift:
 //!
 //! 1. every mutation of the shard that was acknowledged before `invoked - staleness_ms - allowance` has a
 //!    revision of at most `applied`;
-//! 2. without regard to counts: the value was not certainly replaced by then, that is by a mutation of
-//!    the key that began after the value's own write had ended;
+//! 2. regardless of counts, the value was not definitely overwritten by then, that is by a mutation
+//!    invoked after the value's own write completed;
 //! 3. the value's write began before the read ended;
-//! 4. that there is no value is wrong if one was written for good, and acknowledged by then, and nothing
-//!    may have removed it: each deletion and each write with a ttl, acknowledged or open, had ended
-//!    before that write began, or began after the read had ended. An absence that one of them may
-//!    explain is not checked by this rule, and counted.
+//! 4. an absence is a violation if a write without a ttl was acknowledged by then and nothing can
+//!    have removed it: every delete and every write with a ttl, acknowledged or open, completed
+//!    before that write began or began after the read ended. Absences that these may explain are
+//!    counted but not checked.
 //!
-//! The invocation stands for the moment of the answer, which nobody saw: an answer that was long on its
-//! way is older when it arrives, rightly. So nothing is called too old that may not be. An age that is
-//! not told cannot be checked, and counts as one answer that promises nothing.
+//! The invocation time stands in for the unobservable moment of the response, because a delayed
+//! response is legitimately older on arrival. So there are no false positives. A response that
+//! declares no staleness cannot be checked, and is counted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +31,7 @@ struct Done {
     end: u64,
     end_ns: u64,
     revision: Option<u64>,
-    /// It stored a value for good.
+    /// It stored a value without a ttl.
     for_good: bool,
     /// It removed one.
     deletes: bool,
@@ -47,7 +46,7 @@ struct Mutations {
     keys: BTreeMap<KeyId, Vec<Done>>,
     /// Of each key: where what may lead to an absence began and ended.
     removals: BTreeMap<KeyId, Vec<(u64, u64)>>,
-    /// Who writes a value, be it acknowledged or not.
+    /// The writer of each value, acknowledged or not.
     makers: BTreeMap<(KeyId, u64), usize>,
     evicts: bool,
 }
@@ -56,7 +55,7 @@ struct Mutations {
 enum Absence {
     /// None was written in time.
     Explained,
-    /// One was, and may be gone by right.
+    /// One was, and may have been removed legitimately.
     Undecided,
     /// One was, and nothing can have removed it: whose it was.
     Misses(usize),
@@ -178,7 +177,7 @@ impl Mutations {
         (self.makers.get(&(key, value)) != Some(&replaced.place)).then(|| missed(replaced.place))
     }
 
-    /// Whether nobody knows what an absence means, whose answer promises what was acknowledged by then.
+    /// Whether an absence cannot be judged, given what the response promises.
     fn is_undecided(&self, history: &History, place: usize, since_ns: u64) -> bool {
         let Some((key, None, operation)) = seen(history, place) else { return false };
         let Some(done) = self.keys.get(&key) else { return false };
@@ -186,8 +185,8 @@ impl Mutations {
         matches!(self.absence(key, operation, &done[..by_then]), Absence::Undecided)
     }
 
-    /// What to make of an absence, where these were acknowledged in time. Of what was written for good
-    /// that which began last is hardest to remove.
+    /// Classifies an absence, given the writes acknowledged in time. The last invoked write without
+    /// a ttl is the hardest to remove.
     fn absence(&self, key: KeyId, read: &Operation, done: &[Done]) -> Absence {
         if done.iter().all(|done| done.deletes) {
             return Absence::Explained;

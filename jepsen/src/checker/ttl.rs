@@ -1,23 +1,22 @@
-//! Do keys expire by log time: not earlier, not later, and for ever?
+//! The TTL checker: keys expire by log time, neither early nor late, and stay expired.
 //!
-//! A write with a time to live is applied at the log time that its answer names, so its deadline is
-//! that time plus the ttl: exactly, whatever the clocks of nodes and clients say. Presence is decided by
-//! the log time of the state that answers, which the answer names too. So:
+//! A write's response reports the log time at which it was applied, so its deadline is exactly that
+//! time plus the ttl, whatever the wall clocks say. A read's response reports the log time of the
+//! state that served it. So:
 //!
-//! 1. *not later*: no answer, stale or not, shows a value at or after its deadline;
-//! 2. *not earlier*: an absence before the deadline of what was written last is wrong, unless a deletion
-//!    explains it. What was written last is told by revision and count: an absence at count `a` is of
-//!    the mutation of its key with the highest revision up to `a`. What was written at log time `w`
-//!    and is absent at log time `l` may also have been removed by an open deletion, or replaced by an
-//!    open write that has expired since: one with a ttl of at most `l - w`, for it took effect at `w`
-//!    or later. Only if there is one, and it began before the absence ended, nothing is said. Such
-//!    absences are counted, and if they are more than half of all the verdict is unknown;
-//! 3. *for ever*: in the order of counts and log times, a value that was absent is not seen again;
-//! 4. *as told*: what an answer says is left of a value is more than nothing and ends by its deadline;
-//!    of a value without a deadline none says anything. That holds right after the write, too.
+//! 1. *not late*: no response, stale or not, shows a value at or after its deadline;
+//! 2. *not early*: a key absent before the deadline of its latest write is a violation, unless a
+//!    delete explains it. For an absence at count `a`, the latest write is the key's mutation with
+//!    the highest revision up to `a`. A value written at log time `w` and absent at `l` may also
+//!    have been removed by an open delete, or replaced by an open write with a ttl of at most
+//!    `l - w`. If such an operation began before the read ended, the absence is counted but not
+//!    checked; if that applies to more than half of them, the verdict is unknown;
+//! 3. *no resurrection*: in the order of counts and log times, a value that was absent is not seen again;
+//! 4. *as reported*: a reported remaining ttl is positive and ends by the deadline, and none is
+//!    reported for a value without a deadline. This includes the write's own response.
 //!
-//! A write without an answer names no log time and has no deadline here; what it left is checked by 3
-//! alone. An open write without a ttl explains no absence. Rules 2 to 4 rely on revisions, which
+//! An unanswered write has no known deadline, so only rule 3 applies to its value. An open write
+//! without a ttl explains no absence. Rules 2 to 4 rely on revisions, which
 //! [`super::shards::certificate`] checks.
 
 use std::collections::BTreeMap;
@@ -50,7 +49,7 @@ struct Key {
     expires: bool,
 }
 
-/// A mutation that explains an absence, if it was done, which nobody knows.
+/// An indeterminate mutation that may explain an absence.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     /// Where it began.
@@ -61,7 +60,7 @@ struct Open {
 
 /// What to make of an absence.
 enum Absence {
-    /// What was written last is gone by right, or there was nothing.
+    /// The latest write legitimately expired or was deleted, or there was none.
     Explained,
     /// An open mutation may explain it.
     Unchecked,
@@ -145,7 +144,7 @@ impl Key {
         }
     }
 
-    /// An answer says of what is left what cannot be.
+    /// A response reports an impossible remaining ttl.
     fn told_wrongly(&self, history: &History) -> Option<CounterExample> {
         self.left.iter().find_map(|&(left_ms, at, revision, place)| {
             let stored = self.stored.get(&revision)?;
@@ -202,7 +201,7 @@ impl Key {
             return Absence::Explained;
         }
         let end = history.operations[place].end_index();
-        // Where nobody knows when it was written, every one of them may have had the time.
+        // If the write time is unknown, any of them may have expired by now.
         let since_ms = stored.at_ms.map_or(u64::MAX, |written| at.saturating_sub(written));
         let explains = |open: &Open| open.call < end && open.lasts_ms <= since_ms;
         if self.open.iter().any(explains) {
@@ -228,7 +227,7 @@ impl Key {
     }
 }
 
-/// How long what a mutation leaves behind lasts: `None` if for good, or if it is a read.
+/// How long what a mutation leaves behind lasts: `None` if without a ttl, or if it is a read.
 fn lasts_ms(operation: &Operation) -> Option<u64> {
     let is_read = operation.function == Function::Read;
     let lasts_ms = if operation.function == Function::Delete { Some(0) } else { operation.ttl_ms };

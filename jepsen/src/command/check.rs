@@ -1,4 +1,4 @@
-//! `steadfast jepsen check` and `export`: what is done with the folder of a run once it is over.
+//! `steadfast jepsen check` and `export`: commands on the folder of a finished run.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::history::{
 use crate::report;
 use crate::run::folder;
 
-/// What `--help` says.
+/// The long help text.
 pub const HELP: &str = "\
 Check the history of a run again.
 
@@ -105,7 +105,7 @@ pub fn read(dir: &Path) -> Result<History, CommandError> {
     history::read(&path).map_err(|source| CommandError::History { path, source })
 }
 
-/// Removes what was found earlier: if this checking comes to nothing, it must not seem to be of it.
+/// Removes earlier results, so they cannot pass for those of a check that fails.
 fn forget(dir: &Path) -> Result<(), CommandError> {
     if !dir.join(folder::HISTORY).is_file() {
         return Ok(());
@@ -196,7 +196,7 @@ fn add(text: &mut String, line: &str) {
     write!(text, "\n{line}").expect("text takes text");
 }
 
-/// What `--help` says.
+/// The long help text.
 pub const EXPORT_HELP: &str = "\
 Write the history of a run for other checkers.
 

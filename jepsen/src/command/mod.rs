@@ -19,7 +19,7 @@ pub mod test_all;
 /// What it does, in a line.
 pub const ABOUT: &str = "Break a cluster and see whether it keeps its promises";
 
-/// What `--help` says first.
+/// The long help text.
 pub const HELP: &str = "\
 Breaks a cluster, and sees whether it keeps its promises.
 
@@ -57,10 +57,10 @@ pub enum Command {
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// A run was asked for that there cannot be.
+    /// The run's options are invalid.
     #[error("{0}")]
     Asked(String),
-    /// There is nothing to run nodes with.
+    /// The server binary was not found.
     #[error(transparent)]
     NoProgram(#[from] NotFound),
     /// A run did not come to its end.
@@ -69,7 +69,7 @@ pub enum CommandError {
     /// A folder holds no run.
     #[error("{0} holds no history: there is no {file}", file = folder::HISTORY)]
     NoRun(PathBuf),
-    /// The history means nothing.
+    /// The history is malformed.
     #[error("{path}: {source}")]
     History {
         /// The file.
@@ -77,7 +77,7 @@ pub enum CommandError {
         /// What is wrong.
         source: HistoryError,
     },
-    /// The settings mean nothing.
+    /// The settings are malformed.
     #[error("{path}: {source}")]
     Settings {
         /// The file.
@@ -90,14 +90,14 @@ pub enum CommandError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         source: io::Error,
     },
 }
 
 impl Command {
-    /// Carries out the command, prints its result, and returns what to exit with. `endpoints`: those
-    /// that were typed.
+    /// Executes the command, prints its result, and returns the exit code. `endpoints`: those that
+    /// were typed.
     pub fn run(self, globals: &Globals, endpoints: Option<&[String]>) -> ExitCode {
         let done = match self {
             Self::Run(run) => run.run(globals, endpoints),
@@ -154,12 +154,12 @@ impl CommandError {
     }
 }
 
-/// Prints talk. That nobody listens any more keeps no run from being checked.
+/// Prints to standard error. A closed pipe must not stop the check.
 pub(crate) fn say(text: &str) {
     drop(writeln!(io::stderr(), "{text}"));
 }
 
-/// Prints data. A reader that has seen enough, as `head` has, changes nothing of what was found.
+/// Prints to standard output. A closed pipe does not change the verdict.
 pub(crate) fn print(text: &str) {
     let mut stdout = io::stdout().lock();
     match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {

@@ -1,4 +1,4 @@
-//! `steadfast jepsen run`: a cluster is started, driven, broken and healed; then it is checked.
+//! `steadfast jepsen run`: starts a cluster, runs a workload under faults, heals, and checks the history.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::nemesis::{Nemesis, Schedule};
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
-/// What `--help` says first.
+/// The long help text.
 pub const HELP: &str = "\
 Starts a cluster of real processes, drives it with clients, breaks it as machines break, heals it,
 reads everything back, and checks what the clients saw.
@@ -39,9 +39,9 @@ Exits with 0 if all is proven right, 11 if something is proven wrong, 13 if some
 decided, or too little was done or broken to tell, as when a fault that was asked for was skipped;
 with 10 if all is right but a node did not serve again, and with 1 if all is right but a node panicked or ended by itself.";
 
-/// What is handed on to nodes.
+/// Environment variables passed on to nodes.
 const HANDED_ON: [&str; 2] = [mutants::ENV, mutants::ELECTION_MS_MAX];
-/// Where runs are kept if nobody says.
+/// Where runs are kept by default.
 const FOLDER: &str = "jepsen-runs";
 
 /// Starts a cluster, breaks it and checks it.
@@ -105,7 +105,7 @@ pub struct Run {
 struct Nemeses(Vec<Nemesis>);
 
 impl Run {
-    /// Carries it out. `endpoints`: those that were typed, of a cluster that is there already.
+    /// Runs the command. `endpoints`: those of an existing cluster, if given.
     pub(crate) fn run(
         &self,
         globals: &Globals,
@@ -115,12 +115,12 @@ impl Run {
         let setup = if ours {
             Setup::find(self.env)?
         } else {
-            // Of a cluster that is there nothing is started.
+            // Nothing is started for an existing cluster.
             Setup { kind: Kind::Local, probe: Probe::default(), program: PathBuf::new() }
         };
         let options = self.options(ours, setup).map_err(CommandError::Asked)?;
         let mut options = Options { quiet: globals.quiet, ..options };
-        // A token that the environment names is not of the nodes that are started here.
+        // A token from the environment is not meant for the nodes started here.
         if let Some(path) = globals.token_file.as_ref().filter(|_| !ours) {
             let token =
                 Token::read(path).map_err(|error| CommandError::Asked(error.to_string()))?;
@@ -155,7 +155,7 @@ impl Run {
         }
         let schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
         if let Some((schedule, path)) = schedule.as_ref().zip(self.schedule.as_ref()) {
-            // What a cluster of somebody else's has is not known yet.
+            // An existing cluster's shape is not known yet.
             let (nodes, shards) =
                 if ours { (self.nodes, self.shards) } else { (u32::MAX, u32::MAX) };
             let mistake = schedule.mistake(nodes, shards);
@@ -229,7 +229,7 @@ fn fresh_folder(folder: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// Runs something to its end, unless somebody ends it before.
+/// Runs a future to completion, unless a signal interrupts it.
 pub(crate) fn to_its_end<T>(
     work: impl Future<Output = Result<T, RunError>>,
 ) -> Result<T, RunError> {
@@ -245,7 +245,7 @@ pub(crate) fn to_its_end<T>(
     })
 }
 
-/// Says what came of it, but for the verdict.
+/// Prints the outcome, except for the verdict.
 pub(crate) fn tell(outcome: &Outcome, quiet: bool) {
     let Outcome { ok, fail, info, .. } = outcome;
     if !quiet {
@@ -282,7 +282,7 @@ pub(crate) fn tell_unexpected(outcome: &Outcome) {
     }
 }
 
-/// What a run exits with. What clients saw comes first: it is what is promised.
+/// A run's exit code. The verdict on the history takes precedence.
 pub(crate) fn exit(verdict: &Verdict, outcome: &Outcome) -> Exit {
     let broken = !outcome.ended.is_empty() || !outcome.panics.is_empty();
     match verdict {
@@ -292,14 +292,13 @@ pub(crate) fn exit(verdict: &Verdict, outcome: &Outcome) -> Exit {
     }
 }
 
-/// Returns the variables of this process that nodes find in their environment too: those that make
-/// what `jepsen mutants` found happen again.
+/// Returns the variables passed on to nodes: those that reproduce a finding of `jepsen mutants`.
 fn handed_on() -> Vec<(String, String)> {
     let value = |name: &&str| std::env::var(*name).ok().map(|value| ((*name).to_owned(), value));
     HANDED_ON.iter().filter_map(value).collect()
 }
 
-/// Waits for somebody to end it.
+/// Waits for a termination signal.
 async fn ending() -> &'static str {
     let listen = |kind| signal(kind).expect("the system lets signals be handled");
     let mut interrupt = listen(SignalKind::interrupt());

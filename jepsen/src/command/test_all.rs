@@ -23,7 +23,7 @@ use crate::nemesis::Nemesis;
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
-/// What `--help` says.
+/// The long help text.
 pub const HELP: &str = "\
 Runs workloads under faults, one run after another, and sums up.
 
@@ -40,9 +40,9 @@ Exits with the gravest that a run exits with: 11 if something is proven wrong, 1
 13 if something could not be decided. A fault that this machine cannot do is named in the end; of `ci`
 it fails nothing, of `nightly` it leaves the verdict unknown.";
 
-/// How often a run is done of which too little was done to tell.
+/// Maximum attempts for a run with insufficient coverage.
 const ATTEMPTS_MAX: u32 = 2;
-/// Few: what is to be found is found by few, and all of them share the machine with three nodes.
+/// Few clients are enough, and they share the machine with three nodes.
 const CONCURRENCY: usize = 9;
 
 /// Runs many.
@@ -106,7 +106,7 @@ impl TestAll {
             Profile::Nightly => rand::random::<u32>().into(),
         });
         let folder = folder(self.dir.as_deref(), &self.profile_name(), seed)?;
-        // On a machine that has much else to do a phase may be nearly over when it begins.
+        // On a loaded machine a phase may be nearly over when it begins.
         let little = Minima { ok: 50, ok_per_function: 0, ok_per_phase: 0, ..Minima::default() };
         let minima = match self.profile {
             Profile::Ci | Profile::Cache | Profile::Lists => Minima { ok_per_shard: 0, ..little },
@@ -282,7 +282,7 @@ impl Profile {
                 Cell::new(Workload::Register, &[Kill, Partition, Pause, Membership], 25),
                 Cell::new(Workload::Cas, &[Kill, Transfer], 12).over_redis(),
                 Cell::new(Workload::Ttl, &[Kill, Snapshot], 12),
-                // Apart, for a node that refuses to go on is hit by no other.
+                // Separate, because a node that refuses to start is not hit again.
                 Cell::new(Workload::Set, &[BitFlip], 6),
                 Cell::new(Workload::Counter, &[Truncate], 6),
                 Cell::new(Workload::Set, &[PowerCut, PowerCutAll], 10),
@@ -318,7 +318,7 @@ impl Profile {
     }
 }
 
-/// What came of a cell.
+/// The result of a cell.
 #[derive(Clone, Debug, Serialize)]
 struct Ran {
     /// What it is called.
@@ -343,14 +343,14 @@ struct Ran {
     folder: Option<PathBuf>,
 }
 
-/// What came of all.
+/// The result of all.
 #[derive(Clone, Debug, Serialize)]
 struct Summary {
     /// Which cells they are.
     profile: String,
     /// What everything was drawn from.
     seed: u64,
-    /// The gravest of all verdicts.
+    /// The most severe verdict.
     verdict: &'static str,
     /// What it exits with.
     exit: u8,
@@ -360,7 +360,7 @@ struct Summary {
     cells: Vec<Ran>,
 }
 
-/// The exits of a cell, the gravest first, and what they are called.
+/// A cell's exit codes with their names, most severe first.
 const GRAVEST: [(Exit, &str); 5] = [
     (Exit::Violation, "invalid"),
     (Exit::Unexpected, "failed"),
@@ -386,13 +386,13 @@ impl Summary {
         Self { profile, seed, verdict, exit: exit as u8, skipped, cells }
     }
 
-    /// Returns what to exit with.
+    /// Returns the exit code.
     fn exit(&self) -> Exit {
         let found = GRAVEST.iter().find(|(exit, _)| *exit as u8 == self.exit);
         found.map_or(Exit::Unexpected, |(exit, _)| *exit)
     }
 
-    /// Returns it for people.
+    /// Renders it as a table.
     fn table(&self) -> String {
         let width = self.cells.iter().map(|cell| cell.cell.len()).max().unwrap_or_default().max(4);
         let mut text = format!(

@@ -1,9 +1,8 @@
-//! A disk of its own for a node: a file with an ext4 file system, mounted through a loop device.
+//! A node's private disk: an ext4 image mounted through a loop device.
 //!
-//! A power cut is a kill, then a shutdown of the file system that writes nothing more, not even its
-//! journal, then a mount anew. What the node wrote and did not sync is gone then, as it is when a
-//! machine loses power; what it synced went through the real page cache and the real journal. It
-//! models no cache inside a disk that ignores flushes, and no torn sectors.
+//! A power cut kills the node, shuts the file system down without flushing even its journal, and
+//! remounts it. Unsynced writes are lost, as in a real power failure; synced ones went through the
+//! real page cache and journal. Disk caches that ignore flushes and torn sectors are not modelled.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -89,7 +88,7 @@ impl Disk {
 
     /// Writes a canary, which the next cut is to take.
     pub fn write_canary(&self) -> io::Result<()> {
-        // Others than last time: where that one was kept, this one must not look as if it was.
+        // New contents each time, so a surviving old canary cannot pass for this one.
         let bytes = rand::random::<[u8; 8]>().repeat(CANARY_BYTES / 8);
         File::create(self.at.join(CANARY))?.write_all(&bytes)
     }
@@ -111,7 +110,7 @@ impl Disk {
         off_the_runtime(move || Contents::read(&at)).await
     }
 
-    /// Lets nobody write to it, not even data that is there already.
+    /// Blocks all writeback, including data that is already buffered.
     pub async fn freeze(&self) -> Result<(), EnvError> {
         FSFREEZE.run(&["--freeze", text(&self.at)]).await?;
         Ok(())
@@ -339,7 +338,7 @@ fn target(
     }
     let mut batches = batches(&data.join("log"))?;
     batches.retain(|batch| 0 < batch.payload_bytes);
-    // The first is a head, without which a file is none of the log.
+    // The first is the segment header, which identifies the file.
     let middle = 1..batches.len().saturating_sub(1);
     let chosen = match part {
         Part::Tail => batches.pop(),

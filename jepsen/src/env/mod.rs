@@ -1,4 +1,4 @@
-//! Where the nodes of a run live: their processes, their network and their disks.
+//! The test environment: the nodes' processes, network and disks.
 //!
 //! ```text
 //!             netns (root on Linux)                 local (anybody)
@@ -8,11 +8,11 @@
 //!
 //!   node       the product's program: started, paused, killed
 //!   network, disk    the rows above, and damage to a node's files
-//!   system     programs of the system, and what they made outside of the run's folder, written down first
+//!   system     external tools, and the ledger of what they create outside the run's folder
 //! ```
 //!
-//! However a run ends, nothing of it stays. Nodes die with the harness (`--parent`); the rest is in
-//! the ledger, which the end of the run undoes, or the start of the next one.
+//! Nothing outlives a run, however it ends. Nodes die with the harness (`--parent`); everything
+//! else is recorded in a ledger that is undone at the end of the run or the start of the next.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -37,11 +37,10 @@ use system::{
 /// The ports of a node that has an address of its own.
 const HTTP_PORT: u16 = 7301;
 const PEER_PORT: u16 = 7401;
-/// From there to its ports for clients that speak the Redis protocol: as far on all nodes.
+/// The offset from the HTTP port to the Redis ports, the same on all nodes.
 const REDIS_DISTANCE: u16 = 200;
 const REDIS_CLUSTER_DISTANCE: u16 = 300;
-/// Ports of nodes at loopback: below those that the system gives to connections, so that nobody
-/// takes a node's port while the node is down.
+/// Loopback ports, below the ephemeral range so that none is taken while its node is down.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// What an environment with namespaces cannot do without.
 pub const NEEDED: [Tool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
@@ -64,7 +63,7 @@ pub struct Link {
     pub to: u32,
 }
 
-/// What to make.
+/// The environment to create.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// Where nodes live.
@@ -105,7 +104,7 @@ pub(crate) fn cannot(what: &str, why: impl std::fmt::Display) -> EnvError {
     EnvError::Other(format!("{what}: {why}"))
 }
 
-/// Nodes, and what they stand on.
+/// The nodes with their network and disks.
 #[derive(Debug)]
 pub struct Env {
     /// The nodes, by id from 1.
@@ -122,14 +121,14 @@ enum Network {
     Proxies(Proxies),
 }
 
-/// Heals what earlier runs left behind. Returns whose it was.
+/// Cleans up after earlier runs and returns their names.
 pub fn heal() -> Result<Vec<String>, EnvError> {
     let (healed, left) = system::heal(Path::new(LEDGERS));
     if left.is_empty() { Ok(healed) } else { Err(stays(&left)) }
 }
 
 impl Env {
-    /// Makes all that nodes stand on. They do not run yet.
+    /// Creates the network and disks. The nodes do not run yet.
     pub async fn make(plan: &Plan) -> Result<Self, EnvError> {
         match plan.kind {
             Kind::Netns => Self::make_netns(plan).await,
@@ -141,7 +140,7 @@ impl Env {
         for tool in NEEDED {
             tool.path()?;
         }
-        // Unique on this machine among runs that live, and short: names of links are.
+        // Unique among live runs, and short enough for interface names.
         let name = format!("sj{:x}", std::process::id());
         let mut ledger = Ledger::begin(Path::new(LEDGERS), &name)
             .map_err(|error| cannot(&format!("{LEDGERS} cannot be written"), error))?;
@@ -213,14 +212,14 @@ impl Env {
         Ok(Self { nodes, disks: Vec::new(), network: Network::Proxies(proxies), ledger: None })
     }
 
-    /// Knows on which machine a node is: a network may know who sends by that alone.
+    /// Records a node's machine: proxies identify senders by node id.
     pub fn know(&self, node: u32, machine: u32) {
         if let Network::Proxies(proxies) = &self.network {
             proxies.know(node, machine);
         }
     }
 
-    /// Loses what is sent over these links.
+    /// Drops traffic on these links.
     pub async fn cut(&self, links: &[Link]) -> Result<(), EnvError> {
         for &link in links {
             match &self.network {
@@ -231,7 +230,7 @@ impl Env {
         Ok(())
     }
 
-    /// Loses it no more. Returns how many packets were lost.
+    /// Restores the links. Returns how many packets were dropped.
     pub async fn heal(&self, links: &[Link]) -> Result<u64, EnvError> {
         let mut lost = 0;
         for &link in links {
@@ -243,7 +242,7 @@ impl Env {
         Ok(lost)
     }
 
-    /// Returns how many bytes met a cut so far, if the network holds rather than loses.
+    /// Returns how many bytes a partition has held back, for proxy networks.
     pub fn held(&self) -> Option<u64> {
         match &self.network {
             Network::Bridge(_) => None,
@@ -251,7 +250,7 @@ impl Env {
         }
     }
 
-    /// Writes down a process that is not a node, before it can outlive the run.
+    /// Records a helper process in the ledger, so it cannot outlive the run.
     pub fn note(&mut self, process: Process) -> Result<(), EnvError> {
         let Some(ledger) = &mut self.ledger else { return Ok(()) };
         let noted = ledger.note(&HostChange::Process(process));
@@ -323,8 +322,8 @@ async fn listen() -> Result<TcpListener, EnvError> {
     Err(EnvError::Other(format!("no port of {address} is free")))
 }
 
-/// Returns the address of a run's own at loopback: no other that lives takes the port of a node of
-/// it while the node is down. A process id has 22 bits.
+/// Returns a loopback address unique to this run, so no other run takes a stopped node's port. A
+/// pid has 22 bits.
 fn loopback(pid: u32) -> Ipv4Addr {
     let [_, high, middle, low] = pid.to_be_bytes();
     Ipv4Addr::new(127, 64 | (high & 63), middle, low)

@@ -1,4 +1,4 @@
-//! How nodes hear one another, and how they do not.
+//! The network between nodes, and partitions of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use crate::env::system::{HostChange, IP, LEDGERS, Ledger, TC, ToolError, off_the_runtime, turn};
 use crate::env::{EnvError, Link, cannot};
 
-/// Addresses for measurements between networks (RFC 2544): nobody has them.
+/// The benchmarking address range (RFC 2544), which no real network uses.
 const NETWORKS: [u8; 2] = [198, 18];
 /// The bridge's own.
 const HOST: u8 = 254;
@@ -29,9 +29,9 @@ const HOST: u8 = 254;
 ///                            +-- port n3 -- [namespace n3: eth0 .3]       that leads nowhere
 /// ```
 ///
-/// A cut from n1 to n2 is a rule at port n1: what comes in there for the address of n2 goes to the
-/// sink. The sender sees what it sees when a cable breaks, which is nothing, and the rule counts the
-/// packets, which is the evidence. Needs no more of the system than the links themselves do.
+/// A cut from n1 to n2 is a rule at port n1 that redirects packets for n2 to the sink. The sender
+/// sees only silence, as with a broken cable, and the rule's packet count is the evidence. It needs
+/// no kernel features beyond those of the links.
 ///
 /// The network of a run.
 #[derive(Debug)]
@@ -42,13 +42,13 @@ pub(super) struct Bridge {
 }
 
 impl Bridge {
-    /// Makes the network for so many nodes. `name` has at most 11 characters.
+    /// Makes the network for this many nodes. `name` has at most 11 characters.
     pub(super) async fn make(
         name: &str,
         nodes: u32,
         ledger: &mut Ledger,
     ) -> Result<Self, EnvError> {
-        // Nobody else chooses until the address below says that this network is taken.
+        // Hold the lock until the address below marks this network as taken.
         let turn = off_the_runtime(|| turn(Path::new(LEDGERS))).await;
         let turn = turn.map_err(|error| cannot(&format!("{LEDGERS} cannot be locked"), error))?;
         let network = free_network().await?;
@@ -98,7 +98,7 @@ impl Bridge {
         self.address_at(u8::try_from(node).expect("there are few nodes"))
     }
 
-    /// Loses all that one node sends to another.
+    /// Drops everything that one node sends to another.
     pub(super) async fn cut(&self, link: Link) -> Result<(), ToolError> {
         let (port, priority) = (self.port(link.from), link.to.to_string());
         let address = format!("{}/32", self.address(link.to));
@@ -109,7 +109,7 @@ impl Bridge {
         TC.run(&[&rule[..], &matches, &action].concat()).await.map(drop)
     }
 
-    /// Loses nothing more. Returns how many packets were lost.
+    /// Removes the cut. Returns how many packets were dropped.
     pub(super) async fn heal(&self, link: Link) -> Result<u64, ToolError> {
         let (port, priority) = (self.port(link.from), link.to.to_string());
         let rule = ["dev", &port, "ingress", "prio", &priority];
@@ -158,7 +158,7 @@ fn note(ledger: &mut Ledger, made: &HostChange) -> Result<(), EnvError> {
 /// What every connection between peers begins with.
 const MAGIC: &[u8; 8] = b"steadfst";
 const HEAD_BYTES: usize = 40;
-/// Where the head says who dials.
+/// The offset of the dialling node's id in the handshake.
 const FROM: std::ops::Range<usize> = 28..32;
 /// What is passed on at a time.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -167,14 +167,14 @@ const CHUNK_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 struct Network {
     cut: watch::Sender<BTreeSet<Link>>,
-    /// Bytes that met a cut.
+    /// Bytes held back by a cut.
     held: AtomicU64,
     /// The machines of nodes that are not on the one of their own number. No id is used twice.
     machines: Mutex<BTreeMap<u32, u32>>,
 }
 
-/// One way of a connection. Who dialled is known by the id of its node, which may be found to be on another
-/// machine while the connection lasts.
+/// One direction of a connection. The dialler is known by node id, whose machine may be learned
+/// later.
 #[derive(Clone, Copy, Debug)]
 struct ProxyStream {
     node: u32,
@@ -190,10 +190,10 @@ struct ProxyStream {
 ///   n1 --dials--> [proxy of n2] --> n2        n2 tells its peers that it is where its proxy is
 /// ```
 ///
-/// Who dials is in the first bytes of a connection (below), whose layout is for ever
-/// (`raft/src/transport/handshake.rs`). A connection carries bytes both ways, so each way is a link
-/// of its own. Where a link is cut its bytes wait, as bytes that nobody acknowledges do: once it is
-/// healed they arrive, in order. Those that waited are counted, which is the evidence.
+/// The dialler is identified by the first bytes of a connection (below), whose layout is stable
+/// (`raft/src/transport/handshake.rs`). Each direction is a separate link. On a cut link bytes are
+/// held, like unacknowledged TCP data, and delivered in order after the heal. Their count is the
+/// evidence.
 ///
 /// ```text
 ///   0        8         10     11        12        28     32   36       40
@@ -226,7 +226,7 @@ impl Proxies {
                     biased;
                     Some(_) = connections.join_next() => {}
                     accepted = listener.accept() => {
-                        // A connection that is gone before it was taken is none.
+                        // Ignore a connection that closed before it was accepted.
                         if let Ok((stream, _)) = accepted {
                             let network = Arc::clone(&network);
                             connections.spawn(async move {
@@ -266,7 +266,7 @@ impl Proxies {
 }
 
 impl Network {
-    /// Waits until the link is whole. Bytes that wait are counted once.
+    /// Waits until the link is healed. Held bytes are counted once.
     async fn pass(&self, way: ProxyStream, bytes: usize) {
         let link = self.link(way);
         let mut cut = self.cut.subscribe();

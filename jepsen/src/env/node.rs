@@ -1,4 +1,4 @@
-//! One node: the product's own program, started, stopped in its tracks, killed.
+//! One node's process: start, pause and kill.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -19,17 +19,17 @@ use crate::workload::RedisPorts;
 const SEGMENT_ENV: (&str, &str) = ("STEADFAST_SEGMENT_BYTES", "16MiB");
 /// How long a node may take to end when it is asked to.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// What stands before what a node says, each time that it is started.
+/// The marker written to a node's log at each start.
 const START: &str = "--- start";
-/// What a node says, both in one line, that ends because it was taken off the cluster's map.
+/// Two fragments of the log line of a node that exits because it was removed.
 const LEFT: [&str; 2] = ["must not go on", "was taken off the cluster's map"];
-/// Time between two looks at a process.
+/// Polling interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a node is made of.
+/// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The number of its machine, from 1. A cluster that was just founded gives its nodes the same ids.
+    /// The number of its machine, from 1. It equals the node id right after bootstrap.
     pub id: u32,
     /// Where it listens for clients.
     pub http: SocketAddr,
@@ -43,7 +43,7 @@ pub struct Place {
     pub data: PathBuf,
     /// Where its standard error goes.
     pub log: PathBuf,
-    /// What starts its program where it belongs; the program follows.
+    /// The command prefix that starts the program in its namespace.
     pub prefix: Vec<OsString>,
     /// The program.
     pub program: PathBuf,
@@ -58,9 +58,9 @@ pub struct Node {
     pub place: Place,
     /// How it ended, each time that it did so by itself.
     pub ended: Vec<String>,
-    /// Why it must not go on, in its own words: then it is not started any more.
+    /// Its message if it refused to start; it is not restarted then.
     pub refused: Option<String>,
-    /// It was taken off the cluster's map and ended, as it must. What it has is of no use any more.
+    /// It was removed from the cluster and exited, so its data is useless.
     pub left: bool,
     state: State,
 }
@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Notes that it ended because it must not go on, which is no fault of it.
+    /// Records that it exited by refusing its data, which is correct behaviour.
     pub fn refuse(&mut self, why: String) {
         self.ended.pop();
         self.refused = Some(why);
@@ -153,7 +153,7 @@ impl Node {
         Ok(())
     }
 
-    /// Strikes it dead, as `kill -9` does. Returns whom to wait for, if it had a process.
+    /// Sends SIGKILL. Returns the child to wait for, if any.
     pub fn kill_at_once(&mut self) -> Option<Child> {
         self.reap();
         match std::mem::replace(&mut self.state, State::Down) {
@@ -176,7 +176,7 @@ impl Node {
         process
     }
 
-    /// Stops it in its tracks. Returns its process once that stands; `None` if it has ended meanwhile.
+    /// Sends SIGSTOP. Returns its process once stopped; `None` if it exited meanwhile.
     pub async fn pause(&mut self) -> Option<Process> {
         let State::Up { child, paused } = &mut self.state else { return None };
         if std::mem::replace(paused, true) {
@@ -186,7 +186,7 @@ impl Node {
         let process = self.process()?;
         let deadline = Instant::now() + STOP_MAX;
         while !process.stands() && Instant::now() < deadline {
-            // One that was taken off the map ends at any time.
+            // One that was removed from the cluster ends at any time.
             if self.reap() {
                 return None;
             }
@@ -195,7 +195,7 @@ impl Node {
         Some(process)
     }
 
-    /// Lets it go on, if it is paused.
+    /// Resumes it, if it is paused.
     pub fn go_on(&mut self) -> bool {
         let State::Up { child, paused } = &mut self.state else { return false };
         let was_paused = std::mem::replace(paused, false);
@@ -252,22 +252,21 @@ impl Drop for Node {
     }
 }
 
-/// Returns whether a node said, since it was last started, that it was taken off the cluster's map.
+/// Returns whether a node said, since it was last started, that it was removed from the cluster.
 fn says_it_left(log: &str) -> bool {
     let last = log.rsplit(START).next().unwrap_or_default();
     last.lines().any(|line| LEFT.iter().all(|words| line.contains(words)))
 }
 
-/// Signals a child that was not waited for yet, so it cannot be anyone else.
+/// Signals a child that is not reaped yet, so its pid cannot have been reused.
 fn signal(child: &Child, signal: Signal) {
     // It fails if the child has ended, which `reap` notices.
     let _ended = kill_process(Pid::from_child(child), signal);
 }
 
-/// Processes by their id, which the system uses again: an id counts only with the time at which
-/// the process started.
+/// Pids are reused, so a process is identified by its pid and start time.
 ///
-/// A process that is never taken for another.
+/// A process identity that is safe against pid reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// Its id.
@@ -297,7 +296,7 @@ impl Process {
         stat(self.pid).filter(|stat| stat.started == self.started).map(|stat| stat.state)
     }
 
-    /// Returns whether it was stopped: state T, or t where somebody traces it.
+    /// Returns whether it is stopped: state T, or t under a tracer.
     pub fn stands(self) -> bool {
         self.state().is_some_and(|state| matches!(state, 'T' | 't'))
     }

@@ -1,5 +1,5 @@
-//! Programs of the system, each with the Debian package that has it, and the list of what they make outside of a
-//! run's folder.
+//! External tools with their Debian packages, and the ledger of what they create outside a run's
+//! folder.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -112,7 +112,7 @@ pub fn text(path: &Path) -> &str {
     path.to_str().expect("the run's folder was checked to be UTF-8")
 }
 
-/// Makes every sync of a process fail with EIO, from when it is taken hold of until the child is killed.
+/// Makes every sync of a process fail with EIO, from when strace attaches until the child is killed.
 pub fn fail_syncs(pid: u32) -> Result<Child, EnvError> {
     trace(pid, "inject=fdatasync,fsync:error=EIO")
 }
@@ -133,7 +133,7 @@ fn trace(pid: u32, inject: &str) -> Result<Child, EnvError> {
         .map_err(|error| cannot("strace does not start", error))
 }
 
-/// Returns whether somebody has taken hold of a process.
+/// Returns whether a tracer is attached to a process.
 pub fn is_traced(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
@@ -143,11 +143,11 @@ pub fn is_traced(pid: u32) -> bool {
 /// Where ledgers are.
 pub const LEDGERS: &str = "/run/steadfast-jepsen";
 
-/// How long what was undone may take to be gone: the system frees a loop device once nobody looks at it.
+/// How long cleanup may take: the kernel frees a loop device only after its last user.
 const GONE_MAX: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Held by whoever heals or chooses, in the folder of the ledgers.
+/// The lock file in the ledger folder, held during cleanup and address allocation.
 const LOCK: &str = "lock";
 
 /// Something outside of the run's folder.
@@ -171,15 +171,15 @@ pub enum HostChange {
     },
 }
 
-/// What a run makes outside of its folder, written down before it is made.
+/// A write-ahead record of what a run creates outside its folder.
 ///
-/// A namespace, a link or a mount outlives the process that made it. So each is noted first, in a
-/// file that is synced, and undone from there: at the end of the run, or at the start of the next
-/// run if this one was killed. The ledgers lie in a folder of their own, below `/run`, which a
-/// reboot clears as it clears what they list. A ledger goes when all that it lists is gone.
+/// Namespaces, links and mounts outlive their process. So each is first recorded in a synced file
+/// and undone from there: at the end of the run or, if it was killed, at the start of the next.
+/// Ledgers live under `/run`, which a reboot clears along with what they list. A ledger is deleted
+/// once everything in it is gone.
 ///
-/// Several runs may live side by side: one heals only what a process left that lives no more, and
-/// what two could do at a time, heal the same or choose the same network, is done in turn ([`turn`]).
+/// Runs may be concurrent: each cleans up only after dead processes, and cleanup and network
+/// allocation happen under a lock ([`turn`]).
 ///
 /// The list of what one run made.
 #[derive(Debug)]
@@ -214,8 +214,7 @@ impl Ledger {
     }
 }
 
-/// Waits until no other run heals or chooses. None does until what is returned is dropped, or this
-/// process ends.
+/// Takes the machine-wide lock, which is held until the result is dropped or this process exits.
 pub fn turn(folder: &Path) -> io::Result<File> {
     fs::create_dir_all(folder)?;
     let lock = File::options().create(true).append(true).open(folder.join(LOCK))?;
@@ -237,7 +236,7 @@ pub fn heal(folder: &Path) -> (Vec<String>, Vec<String>) {
         let path = entry.path();
         let abandoned = match read(&path).first() {
             Some(HostChange::Owner(owner)) => !owner.lives(),
-            // It lists nothing yet: whoever began it may be about to write its first line.
+            // Empty: its owner may be about to write the first line.
             _ => false,
         };
         if abandoned {
@@ -373,7 +372,7 @@ mod tests {
         let mut ledger = Ledger::begin(&folder, "r").expect("a ledger");
         let (mut child, process) = victim();
         ledger.note(&HostChange::Process(process)).expect("a line");
-        // Whoever waits for a child closes its input first, at which this one would end by itself.
+        // `wait` closes the child's input first, which would make this one exit by itself.
         let input = child.stdin.take();
         let waiter = std::thread::spawn(move || child.wait().expect("it is a child of ours"));
         ledger.undo();

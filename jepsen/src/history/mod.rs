@@ -1,4 +1,4 @@
-//! What was done and seen: one JSON object a line, in the order in which one process noted it.
+//! The history: one JSON event per line, in the order in which one process recorded them.
 //!
 //! ```text
 //!   {"index":17,"time":1234567890,"process":3,"type":"invoke","f":"write","key":"k1","value":42}
@@ -6,12 +6,11 @@
 //!    "node":2,"shard":1,"revision":88,"applied":1042,...}
 //! ```
 //!
-//! The shape is Jepsen's, so that other checkers read it too: an operation is an `invoke` and, of
-//! the same process, the next `ok`, `fail` or `info`. `fail` is certainly not applied, `info` may have
-//! been applied at any time since, or may be applied later; a process whose operation ended so does
-//! nothing more, for its operation has not ended. Times are of one monotonic clock, in nanoseconds
-//! since the run began: an invocation is stamped before its first byte is sent, a completion after
-//! the last byte of the answer was read.
+//! The format is Jepsen's, so other checkers can read it: an operation is an `invoke` and the same
+//! process's next `ok`, `fail` or `info`. `fail` is definitely not applied; `info` is indeterminate
+//! and may still be applied, so its process is never reused. Times are nanoseconds since the start
+//! of the run on one monotonic clock: an invocation is stamped before its first byte is sent, a
+//! completion after the last byte of the response is read.
 //!
 //! Written by a [`Recorder`], read back as a [`History`] of operations.
 
@@ -32,7 +31,7 @@ pub use recorder::{Begun, Call, End, Recorder};
 /// One line of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Its place in the history, from 0.
+    /// Its index in the history, from 0.
     pub index: u64,
     /// When it was noted, in nanoseconds since the run began, by one monotonic clock.
     #[serde(rename = "time")]
@@ -55,8 +54,8 @@ pub struct Event {
     /// Why it is a `fail` or an `info`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Of a fault: an object with its `name` and its `step` in the schedule, which its heal repeats, the
-    /// `nodes` that it hit, and once that is known whether it `bit`, with the `evidence` of it.
+    /// For a fault: its `name` and schedule `step`, which its heal repeats, the `nodes` affected
+    /// and, once known, whether it took effect (`bit`) with the `evidence`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<serde_json::Value>,
     /// Of a comparison: the replicas of the shard that were asked, at about the same time.
@@ -64,7 +63,7 @@ pub struct Event {
     pub replicas: Option<Vec<Replica>>,
 }
 
-/// What is asked for or answered, and where an answer comes from.
+/// The arguments of a request, or the result and metadata of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Answer {
@@ -82,8 +81,8 @@ pub struct Answer {
     /// The key's shard.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// The version of the key that was read, or that was made; of a delete that found nothing, none.
-    /// On an `invoke`: the version that a compare-and-swap counts on.
+    /// The version of the key that was read, or that was made; of a delete that found nothing,
+    /// none. On an `invoke`: the version that a compare-and-swap expects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     /// The shard's count of mutations as of the answer.
@@ -124,7 +123,7 @@ pub struct Account {
     pub balance: i64,
     /// The transfer that left it so: its value.
     pub by: u64,
-    /// The version: the one that it has, or that a transfer counts on; 0: no such key.
+    /// The version: the one that it has, or that a transfer expects; 0: no such key.
     pub revision: u64,
 }
 
@@ -156,9 +155,9 @@ pub enum Process {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Part {
-    /// Whoever breaks things.
+    /// The fault injector.
     Nemesis,
-    /// Whoever looks at replicas.
+    /// The poller of replica state.
     Observer,
 }
 
@@ -166,13 +165,13 @@ pub enum Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Its beginning.
+    /// The invocation.
     Invoke,
-    /// Its end: it was done.
+    /// Completed: it took effect.
     Ok,
-    /// Its end: it was certainly not done, and never will be.
+    /// Completed: it did not take effect and never will.
     Fail,
-    /// The end of its waiting: it may have been done, or may be done at any time from now.
+    /// Indeterminate: it may have taken effect, or still may.
     Info,
 }
 
@@ -200,8 +199,8 @@ pub enum Function {
     /// Reads a page of the set by a list, from after the element that it is asked with; the elements are
     /// in the order of the list.
     List,
-    /// Moves money between accounts of a bank, its key, if they are of the versions that it counts on. Its
-    /// value is its number.
+    /// Moves money between accounts of a bank, its key, if they are of the versions that it
+    /// expects. Its value is its number.
     Transfer,
     /// Reads all accounts of a bank, its key, at once.
     Balances,
@@ -213,18 +212,18 @@ pub enum Function {
     Enqueue,
     /// Pops the first item of a queue; the value is null if it is empty.
     Dequeue,
-    /// Breaks something, until [`Function::Heal`].
+    /// Injects a fault, until [`Function::Heal`].
     Fault,
     /// Repairs what was broken.
     Heal,
     /// Asks the replicas of a shard for the hash of their state.
     Compare,
-    /// Marks the end of a history: nothing comes after it, so one without it was cut.
+    /// Marks the end; a history without it is truncated.
     End,
 }
 
 impl Function {
-    /// Returns whether its value is what it was told, and not what it was to write.
+    /// Returns whether its value is a result rather than an argument.
     pub fn reads(self) -> bool {
         matches!(
             self,

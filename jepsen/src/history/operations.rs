@@ -1,4 +1,4 @@
-//! What events make up: operations, from invocation to end, and faults, from what broke to what repaired it.
+//! Pairs events into operations (invocation to completion) and faults (injection to heal).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -51,8 +51,7 @@ pub struct Operation {
     pub ttl_ms: Option<u64>,
     /// The node that was asked.
     pub node: Option<u32>,
-    /// The version that a compare-and-swap counts on, if it is told; none is told of a key that is to
-    /// be absent.
+    /// The version that a compare-and-swap expects, if given; none for an absent key.
     pub counts_on: Option<u64>,
     /// What was to be in accounts.
     pub accounts: Vec<Account>,
@@ -62,10 +61,10 @@ pub struct Operation {
     pub outcome: Outcome,
 }
 
-/// A place in a history, and its time.
+/// An event's index and time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
-    /// The place. No two events share one, so it tells what came first where times are equal.
+    /// The index. It is unique, so it orders events with equal times.
     pub index: u64,
     /// Nanoseconds since the run began.
     pub time_ns: u64,
@@ -93,7 +92,7 @@ impl Operation {
         }
     }
 
-    /// What was answered and when: if it was done, or if its condition was found not to hold.
+    /// The response and its time, for a success or a failed condition.
     pub fn told(&self) -> Option<(Moment, &Answer)> {
         match &self.outcome {
             Outcome::Ok(moment, answer) | Outcome::Fail(moment, _, Some(answer)) => {
@@ -103,7 +102,7 @@ impl Operation {
         }
     }
 
-    /// The place by which it took effect, if it did: `u64::MAX` for one that is open.
+    /// The index by which it took effect, if it did: `u64::MAX` if it is open.
     pub fn end_index(&self) -> u64 {
         match &self.outcome {
             Outcome::Ok(moment, _) | Outcome::Fail(moment, ..) => moment.index,
@@ -138,7 +137,7 @@ impl History {
 /// Events do not make up operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PairingError {
-    /// A place is left out or taken twice.
+    /// An index is skipped or repeated.
     #[error("index {index} where {expected} is due: lines are missing, doubled or out of order")]
     Index {
         /// What it says.
@@ -234,7 +233,7 @@ impl Pairing {
         Ok(())
     }
 
-    /// Notes that the last line was unfinished.
+    /// Records that the last line was unfinished.
     pub fn cut(&mut self, bytes: usize) {
         self.history.cut_bytes = Some(bytes);
     }
@@ -331,10 +330,10 @@ pub enum HistoryError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         source: io::Error,
     },
-    /// A line means nothing.
+    /// A line is malformed.
     #[error("line {line}: {why}")]
     Line {
         /// Which one, from 1.
@@ -381,22 +380,22 @@ pub struct Fault {
     pub from_ns: u64,
     /// When it was repaired, if it was.
     pub until_ns: Option<u64>,
-    /// Target it hit.
+    /// The nodes that it affected.
     pub nodes: Vec<u64>,
-    /// Whether it did anything, as far as its events say.
+    /// Whether it took effect, according to its events.
     pub bit: Option<bool>,
-    /// Whether it came to nothing for a reason that its events give, as a request that was refused.
+    /// Whether it had no effect for a recorded reason, such as a rejected request.
     pub void: bool,
-    /// What the cluster did, where it was asked to change its members and came to the end of that.
+    /// The completed membership change, if it was one.
     pub change: Option<Change>,
 }
 
-/// A change of members that was made.
+/// A membership change that was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// What operators call it, such as `replace`.
     pub kind: String,
-    /// While the cluster was at it: not yet while it refused to begin.
+    /// When the cluster was executing it, excluding rejected attempts.
     pub during_ns: Range<u64>,
 }
 
@@ -438,7 +437,7 @@ fn step(event: &Event) -> Option<u64> {
     event.fault.as_ref()?.get("step")?.as_u64()
 }
 
-/// Returns the change of members that an event says was made, where it was asked for at `asked_ns`.
+/// Returns the membership change that an event says was made, where it was asked for at `asked_ns`.
 fn change(said: &serde_json::Value, asked_ns: u64) -> Option<Change> {
     let kind = said.get("kind")?.as_str().filter(|_| said["state"] == "done")?;
     let ns = |name: &str| Some(said.get(name)?.as_u64()?.saturating_mul(1_000_000));

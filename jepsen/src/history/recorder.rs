@@ -1,4 +1,4 @@
-//! Writes a history while it happens.
+//! Records a history during a run.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -10,9 +10,9 @@ use super::{Answer, Event, Function, Kind, Part, Process, Replica};
 
 /// Writes a history, one line an event. All clients share one.
 ///
-/// Place and time are given under one lock, so the order of the lines is the order of the times.
-/// What an operation is in between is for the caller to keep: it calls [`Recorder::invoke`] before
-/// it sends the first byte, and [`Recorder::complete`] after it read the last.
+/// Index and time are assigned under one lock, so line order is time order. The caller must call
+/// [`Recorder::invoke`] before sending the first byte and [`Recorder::complete`] after reading the
+/// last.
 ///
 /// A line that cannot be written does not stop the clients: from then on nothing is written, and
 /// [`Recorder::finish`] says so.
@@ -68,7 +68,7 @@ impl Recorder {
         Ok(Self { began: Stopwatch::start(), file })
     }
 
-    /// Notes that an operation begins. To be called before its first byte is sent.
+    /// Records that an operation begins. To be called before its first byte is sent.
     pub fn invoke(&self, call: Call) -> Begun {
         let key = call.key.clone();
         let event = blank(Process::Client(call.process), Kind::Invoke, call.function);
@@ -76,7 +76,7 @@ impl Recorder {
         Begun(call)
     }
 
-    /// Notes how an operation ended. To be called once the last byte of its answer was read.
+    /// Records how an operation ended. To be called once the last byte of its answer was read.
     pub fn complete(&self, Begun(call): Begun, end: End) {
         let value = call.asked.value;
         let (kind, error, answer) = match end {
@@ -89,14 +89,14 @@ impl Recorder {
         self.append(Event { key: call.key, answer, error, ..event });
     }
 
-    /// Notes what was broken or repaired, and hands all lines so far to the operating system.
+    /// Records what was broken or repaired, and hands all lines so far to the operating system.
     pub fn nemesis(&self, kind: Kind, function: Function, fault: serde_json::Value) {
         let event = blank(Process::Harness(Part::Nemesis), kind, function);
         self.append(Event { fault: Some(fault), ..event });
         self.lines().flush();
     }
 
-    /// Notes what the replicas of a shard said of their state.
+    /// Records what the replicas of a shard said of their state.
     pub fn compare(&self, shard: u32, replicas: Vec<Replica>) {
         let event = blank(Process::Harness(Part::Observer), Kind::Info, Function::Compare);
         let answer = Answer { shard: Some(shard), ..Answer::default() };
@@ -158,7 +158,7 @@ fn blank(process: Process, kind: Kind, function: Function) -> Event {
     Event { index: 0, time_ns: 0, process, kind, function, key, answer, error, fault, replicas }
 }
 
-/// The one door to the clock: monotonic, for the times of a history and for deadlines of searches.
+/// The only clock: monotonic, for history times and search deadlines.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stopwatch(Instant);
 

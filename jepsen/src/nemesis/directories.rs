@@ -1,11 +1,11 @@
-//! What a node has on its disk is damaged, or replaced by something that it must refuse, while it is down.
+//! Faults that corrupt or replace a stopped node's data directory.
 //!
-//! *Damage* (`bit-flip`, `truncate`) hits one node of a run at most, for one that must not go on is not replaced
-//! here, and two would take more than the cluster promises to bear. Whether it goes on, heals or refuses is its
-//! business, and is noted with what it says; that it serves nothing wrong is for the checkers.
+//! *Corruption* (`bit-flip`, `truncate`) hits at most one node per run, because a node that refuses
+//! to start is not replaced and two would exceed the fault tolerance. The node may continue, repair
+//! itself or refuse, which is recorded; the checkers verify that it serves nothing wrong.
 //!
-//! *What must be refused* (`old-directory`, `damaged-log`): a sound node ends by itself. One that goes on is left as
-//! it is, so that what comes of it shows in what clients see.
+//! *Directories that must be rejected* (`old-directory`, `damaged-log`): a correct node exits. One
+//! that keeps running is left alone, so that the consequences show in the history.
 
 use std::fs::{self, File};
 use std::io;
@@ -28,13 +28,13 @@ use crate::nemesis::{Fault, Shape, Target};
 
 /// How long a damaged node may take to serve again or to end.
 const DECIDE_MAX: Duration = Duration::from_secs(15);
-/// What a node says that must not go on with what it has (docs/troubleshooting.md).
+/// The messages of a node that refuses its data directory (docs/troubleshooting.md).
 const REFUSALS: [&str; 3] = ["is damaged", "and was durable up to", "no snapshot of"];
 /// Lines of a node's log that are kept.
 const LINES_MAX: usize = 4;
 
 impl Driver {
-    /// Kills a node and damages its disk. Null: the node that was hit before must not go on.
+    /// Kills a node and corrupts its disk. Null: the node corrupted earlier refuses to start.
     pub(super) async fn corrupt(
         &mut self,
         fault: Fault,
@@ -107,8 +107,8 @@ impl Driver {
         Ok(json!({ "nodes": [id], "then": then, "said": said }))
     }
 
-    /// Notices who has ended by itself. One whose disk was damaged may be shut out by its peers only
-    /// after it was started, and is right to end then.
+    /// Reaps nodes that exited by themselves. A corrupted node may be rejected by its peers only
+    /// after starting, and is right to exit then.
     pub(in crate::nemesis) fn reap(&mut self) {
         let corrupted = self.corrupted;
         for node in &mut self.env.nodes {
@@ -122,7 +122,7 @@ impl Driver {
     }
 }
 
-/// Returns whether a line says that a node must not go on with what it has.
+/// Returns whether a log line says that a node refuses its data.
 pub(super) fn is_refusal(line: &str) -> bool {
     REFUSALS.iter().any(|words| line.contains(words))
 }
@@ -139,7 +139,7 @@ async fn serves(client: &Client) -> bool {
     view.is_ok_and(|view| view.is_ok_and(|view| view.unready.is_none() && view.cluster.is_some()))
 }
 
-/// How long a node may take to see that it must not go on.
+/// How long a node may take to refuse its data.
 const REFUSE_MAX: Duration = Duration::from_secs(10);
 /// What a log is written in.
 const BLOCK_BYTES: usize = 4096;
@@ -157,7 +157,7 @@ pub(in crate::nemesis) struct Staged {
 }
 
 impl Driver {
-    /// Keeps the directory of every node as it is now, for [`Driver::bring_back`].
+    /// Copies every node's directory, for [`Driver::bring_back`].
     pub fn keep_directories(&self) -> Result<(), EnvError> {
         for node in &self.env.nodes {
             copy(&node.place.data, &beside(&node.place.data, "founded"))
@@ -166,8 +166,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Starts a node on its directory as it was when the cluster was founded. Its peers remember
-    /// more of it, and must refuse it.
+    /// Starts a node on its directory from bootstrap time. Its peers remember later state and must
+    /// reject it.
     pub(super) async fn bring_back(&mut self, id: u32) -> Result<(Active, Value), EnvError> {
         self.node(id).kill();
         let data = self.node(id).place.data.clone();
@@ -177,8 +177,8 @@ impl Driver {
         self.stage(id, before, Vec::new()).await
     }
 
-    /// Damages the middle of a node's log and starts it, cut off from its peers: that the log is
-    /// damaged it must see by itself.
+    /// Corrupts the middle of a node's log and starts it isolated, so it must detect that by
+    /// itself.
     pub(super) async fn damage_log(&mut self, id: u32) -> Result<(Active, Value), EnvError> {
         self.node(id).kill();
         let data = self.node(id).place.data.clone();
@@ -208,7 +208,7 @@ impl Driver {
         Ok((Active::Refusing(Staged { node: id, ended, before, links }), evidence))
     }
 
-    /// Gives a node that refused its directory back, and starts it.
+    /// Restores the real directory of a node that refused the staged one, and starts it.
     pub(super) async fn unstage(&mut self, staged: Staged) -> Result<Value, EnvError> {
         let Staged { node: id, ended, before, links } = staged;
         self.env.heal(&links).await?;

@@ -1,4 +1,4 @@
-//! Follows a schedule.
+//! Executes a fault schedule.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::nemesis::{Nemesis, Schedule, Step};
 use crate::observer::Observer;
 use crate::workload::Machine;
 
-/// Breaks and heals.
+/// Injects and heals faults.
 #[derive(Debug)]
 pub struct Driver {
     /// What it breaks.
@@ -28,19 +28,19 @@ pub struct Driver {
     pub(super) changes_members: bool,
     recorder: Arc<Recorder>,
     active: BTreeMap<usize, (Step, Active)>,
-    /// Changes of members whose time has come while the cluster is at another.
+    /// Membership changes that are due while another is running.
     due: VecDeque<(usize, Step)>,
     tally: BTreeMap<&'static str, Tally>,
     /// The one node whose disk is damaged.
     pub(super) corrupted: Option<u32>,
 }
 
-/// How often a kind of fault was tried, and how often it bit.
+/// How often a kind of fault was attempted, and how often it took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tally {
     /// How often it was tried.
     pub tried: u64,
-    /// How often there is evidence that it bit.
+    /// How often it demonstrably took effect.
     pub bit: u64,
 }
 
@@ -78,7 +78,7 @@ impl Driver {
         &self.tally
     }
 
-    /// Returns a number that no damage had before.
+    /// Returns a unique number for a corruption.
     pub(super) fn count_damages(&self) -> u64 {
         self.tally.values().map(|tally| tally.tried).sum()
     }
@@ -107,7 +107,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Heals all that is broken, and starts what is down. What the cluster itself is at goes on.
+    /// Heals all faults and starts stopped nodes. Membership operations continue.
     pub async fn heal(&mut self) -> Result<(), EnvError> {
         self.due.clear();
         let open: Vec<_> = self.active.keys().copied().filter(|i| !self.changes(*i)).collect();
@@ -122,7 +122,7 @@ impl Driver {
         ids.into_iter().try_for_each(|id| self.start(id))
     }
 
-    /// Starts the node of a machine, if it is down; a new one if the last was taken off the map.
+    /// Starts the node of a machine, if it is down; a new one if the last was removed from the cluster.
     pub(super) fn start(&mut self, id: u32) -> Result<(), EnvError> {
         let place = id as usize - 1;
         let node = &mut self.env.nodes[place];
@@ -134,12 +134,12 @@ impl Driver {
         node.start().map_err(failed)
     }
 
-    /// Returns whether a step is a change of members, which ends when the cluster is done with it.
+    /// Returns whether a step is a membership change, which ends when the cluster is done with it.
     fn changes(&self, i: usize) -> bool {
         matches!(self.active.get(&i), Some((_, Active::Changing(_))))
     }
 
-    /// Notes the changes of members that are over; `late`: those that are not, too.
+    /// Records the membership changes that are over; `late`: those that are not, too.
     pub(super) async fn end_changes(&mut self, late: bool) -> Result<(), EnvError> {
         let over = self.active.iter_mut().filter_map(|(i, (_, active))| {
             let Active::Changing(change) = active else { return None };
@@ -151,8 +151,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Begins the next change of members whose time has come, unless the cluster is still at one, or nobody
-    /// could be asked: then it stays the next.
+    /// Starts the next due membership change, unless one is running or no node is up.
     pub(super) async fn next_change(&mut self) -> Result<(), EnvError> {
         if self.is_changing() || !self.is_any_up() {
             return Ok(());
@@ -164,7 +163,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Does what a step says, and notes it. Returns `false` if there was nobody to do it to.
+    /// Executes and records a step. Returns `false` if it had no target.
     async fn begin(&mut self, i: usize, step: &Step) -> Result<bool, EnvError> {
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
         let (active, evidence) = self.inject(step.fault).await?;
@@ -192,7 +191,7 @@ impl Driver {
         tally.bit += u64::from(evidence["bit"] == Value::Bool(true));
     }
 
-    /// Notes what was done, with the evidence where there is some.
+    /// Records what was done, with the evidence where there is some.
     fn note(&self, function: Function, i: usize, mut fault: Value, evidence: Value) {
         fault["step"] = json!(i);
         if let Value::Object(fields) = evidence {

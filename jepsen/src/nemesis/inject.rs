@@ -1,7 +1,7 @@
-//! Single faults: how each is done and undone, and what shows that it bit.
+//! Injects and heals single faults, and collects evidence that they took effect.
 //!
-//! What each returns is what goes into the history: whom it hit, and `bit` where that is decided,
-//! which for some is only when they end.
+//! Each returns its history record: the nodes affected and `bit` (whether it took effect), which
+//! some know only when healed.
 
 use std::process::Child;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::observer::Observer;
 
 /// How long a single request of the harness may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for strace to take hold of a node.
+/// How long to wait for strace to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 /// How long nodes may refuse to take a snapshot before that fault is given up.
@@ -39,26 +39,26 @@ pub(super) enum Active {
     Down(Vec<u32>),
     /// These nodes are paused.
     Paused(Vec<u32>),
-    /// These links are cut; so many bytes had met a cut before.
+    /// These links are cut; the count is the bytes held before.
     Cut(Vec<Link>, Option<u64>),
     /// The disk of this node is full.
     Full(u32),
     /// The disk of this node is frozen.
     Frozen(u32),
-    /// Somebody makes the syncs of this node fail.
+    /// A tracer makes this node's syncs fail.
     Failing(u32, Child),
-    /// Somebody makes the syncs of nodes slow.
+    /// Tracers make nodes' syncs slow.
     Slowed(Vec<Child>),
     /// This node was started on something that it must refuse.
     Refusing(Staged),
     /// The disk of this node is damaged, and it is down.
     Corrupted(u32),
-    /// The cluster changes who belongs to it.
+    /// A membership change is running.
     Changing(Change),
 }
 
 impl Driver {
-    /// Does it. Null: there was nobody to do it to, for all are down already.
+    /// Injects a fault. Null: it had no target, because all are down already.
     pub(super) async fn inject(&mut self, fault: Fault) -> Result<(Active, Value), EnvError> {
         self.reap();
         if fault.name.damages() {
@@ -89,7 +89,7 @@ impl Driver {
             Nemesis::OldDirectory => self.bring_back(hit[0]).await,
             Nemesis::DamagedLog => self.damage_log(hit[0]).await,
             Nemesis::Membership => Ok(self.change_members(hit[0], fault.change)),
-            // Target these hit is decided elsewhere.
+            // These choose their targets elsewhere.
             Nemesis::BitFlip | Nemesis::Truncate => Ok((Active::Nothing, Value::Null)),
         }
     }
@@ -154,7 +154,7 @@ impl Driver {
     pub(super) fn kill_at_once(&mut self, nodes: &[u32]) {
         let dying: Vec<Child> =
             nodes.iter().filter_map(|&id| self.node(id).kill_at_once()).collect();
-        // Whoever is traced dies only as fast as the tracer lets it.
+        // A traced process dies only as fast as its tracer allows.
         for active in self.active_mut() {
             if let Active::Slowed(tracers) = active {
                 hurry(std::mem::take(tracers));
@@ -265,7 +265,7 @@ impl Driver {
         Ok((Active::Failing(id, child), json!({ "nodes": [id], "pid": process.pid })))
     }
 
-    /// Notes a tracer, so that it does not outlive the run.
+    /// Records a tracer, so that it does not outlive the run.
     fn hold(&mut self, child: Child) -> Result<Child, EnvError> {
         if let Some(tracer) = Process::find(child.id()) {
             self.env.note(tracer)?;
@@ -292,14 +292,14 @@ impl Driver {
         drop(child.wait());
         let node = self.node(id);
         node.reap();
-        // It is meant to: one that goes on after that would not know what is on its disk.
+        // As intended: a node that continued would not know what is on its disk.
         let ended = if node.is_down() { node.ended.pop() } else { None };
         self.start(id)?;
         Ok(json!({ "nodes": [id], "ended": ended, "bit": ended.is_some() }))
     }
 }
 
-/// Lets syncs be as fast as they are.
+/// Stops delaying syncs.
 fn hurry(children: Vec<Child>) -> Value {
     for mut child in children {
         // Both fail only if it has ended, as it does with its node.
@@ -310,7 +310,7 @@ fn hurry(children: Vec<Child>) -> Value {
 }
 
 impl Driver {
-    /// Returns the machines of those who are meant and are up.
+    /// Resolves a target to the machines that are up.
     pub(super) async fn resolve(&self, target: Target) -> Vec<u32> {
         let is_up = |id: &u32| self.env.nodes[*id as usize - 1].runs();
         let mut meant = self.meant(target).await;
@@ -339,7 +339,7 @@ impl Driver {
             Target::Node(number) => vec![member(number)],
             Target::Leader(shard) => vec![or_any(self.leader(shard).await, shard)],
             Target::Others(shard) => {
-                // Without a leader somebody must do.
+                // Without a leader, pick any node.
                 let leader = or_any(self.leader(shard).await, shard);
                 members.iter().copied().filter(|id| *id != leader).collect()
             }
@@ -417,8 +417,7 @@ pub async fn transfer(observer: &Observer, client: &Client) -> Value {
     json!({ "bit": !moved.is_empty(), "moved": moved })
 }
 
-/// Moves leaders when a schedule says so, which has nothing else. Returns how often that was, and how
-/// often one moved.
+/// Runs a schedule of leadership transfers only. Returns the attempts and the successes.
 pub async fn follow(
     schedule: &Schedule,
     observer: &Observer,

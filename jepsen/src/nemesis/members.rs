@@ -1,21 +1,19 @@
-//! Nodes that come and go while everything else goes on: a spare machine joins, a node leaves, or a new
-//! one takes the place of one, dead or alive.
+//! The membership nemesis: concurrently with other faults, it adds a spare machine, removes a node,
+//! or replaces a live or dead one.
 //!
 //! ```text
 //!   machine  1  2  3  4  5          replace n2 by 4          1  2  3  4  5
 //!   node     1  2  3  -  -   ----------------------------->  1  -  3  4  -      and 2 is a spare again
 //! ```
 //!
-//! Or a node is drained, and once it leads nothing may lead again.
+//! It also drains a node, and undrains it once it leads nothing.
 //!
-//! The cluster is asked as its operators ask it, and changes by itself from there on: so this fault ends
-//! when the cluster says that it is over, whatever else is broken meanwhile. What shows that it bit are the
-//! changes of shards' members that were made. A request that is refused for as long as somebody has the
-//! patience to repeat it, or that is given up, is noted with the reason and proves nothing.
+//! It uses the operators' API, so the fault ends when the cluster reports the operation done. The
+//! evidence is the completed changes of shard membership. A request that is rejected until the
+//! retries run out, or is abandoned, is recorded with the reason and proves nothing.
 //!
-//! A node that was taken off the map ends by itself, as it must. Its machine is wiped then, and waits as a
-//! spare, on an empty directory. So does one that was replaced while it was dead: it is started as it was, and
-//! has to find out.
+//! A removed node must exit by itself; its machine is then wiped and becomes a spare. A node
+//! replaced while dead is restarted with its old data and must discover that it was removed.
 
 use std::time::Duration;
 
@@ -37,20 +35,20 @@ use crate::workload::Machine;
 const NODES_MIN: usize = 3;
 /// How long to repeat a request that is refused: longer than most other faults last.
 const ASK_MAX: Duration = Duration::from_secs(15);
-/// Time between two requests.
+/// Interval between requests.
 const ASK_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for the answer to one.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// How long the cluster may take to come to rest once all else is healed.
+/// How long the cluster may take to settle after all other faults are healed.
 const REST_MAX: Duration = Duration::from_secs(60);
-/// How long its map must stay as it is to be at rest: more than its leader takes between two looks.
+/// How long the map must stay unchanged to count as settled: longer than the controller's interval.
 const REST: Duration = Duration::from_secs(3);
 
-/// A change of members that is under way.
+/// A membership change that is under way.
 #[derive(Debug)]
 pub(in crate::nemesis) struct Change {
     asking: JoinSet<Value>,
-    /// What came of it, once it is over.
+    /// The result of it, once it is over.
     came: Option<Value>,
     /// The machine whose node was killed before.
     dead: Option<u32>,
@@ -67,8 +65,8 @@ impl Change {
 }
 
 impl Driver {
-    /// Has the cluster change its members. `hit`: the machine of the node that goes, if one does. Null: there
-    /// is nobody to come or to go.
+    /// Starts a membership change. `hit`: the machine of the leaving node, if any. Null: there is
+    /// no candidate.
     pub(super) fn change_members(
         &mut self,
         hit: u32,
@@ -101,7 +99,7 @@ impl Driver {
         (Active::Changing(Change { asking, came: None, dead }), evidence)
     }
 
-    /// Returns what came of a change that is over, and starts whom it killed.
+    /// Returns the result of a finished change, and restarts the node that it killed.
     pub(super) fn conclude(&mut self, mut change: Change) -> Result<Value, EnvError> {
         if let Some(dead) = change.dead {
             self.start(dead)?;
@@ -121,8 +119,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits until the cluster is done with all that it was asked and nothing moves any more. Returns what it
-    /// is still at, if that takes too long.
+    /// Waits until all operations are done and no replica moves. On timeout, returns what is still
+    /// running.
     pub async fn settle(&mut self) -> Result<Option<String>, EnvError> {
         let deadline = Instant::now() + REST_MAX;
         let (mut seen, mut since) = (None, Instant::now());
@@ -182,16 +180,16 @@ impl Driver {
     }
 }
 
-/// Somebody who asks for a change, and sees it through.
+/// Requests a change and waits for it to finish.
 struct Operator {
     machines: Vec<Machine>,
     wish: Wish,
-    /// What the cluster's history has as the reason: nobody else gives this one.
+    /// A unique reason, which identifies the operation in the cluster's history.
     reason: String,
 }
 
 impl Operator {
-    /// Returns what came of it.
+    /// Returns the result of it.
     async fn carry_out(mut self) -> Value {
         let came = self.see_through(ASK_MAX).await;
         if let Wish::Drain { node } = self.wish
@@ -203,7 +201,7 @@ impl Operator {
         came
     }
 
-    /// Asks until it is begun, for so long, and waits for its end.
+    /// Retries until the change starts or time runs out, then waits for it to finish.
     async fn see_through(&self, ask_max: Duration) -> Value {
         let began = Instant::now();
         let mut turns = (0..self.machines.len()).cycle();
@@ -239,7 +237,8 @@ impl Operator {
         Client::new(std::slice::from_ref(&machine.endpoint), Some(ANSWER_MAX)).ok()
     }
 
-    /// Has it begin. An earlier request may have begun it without an answer: then it is found by its reason.
+    /// Starts the change. An earlier unanswered request may have started it, so it is also looked
+    /// up by its reason.
     async fn ask(&self, client: &Client) -> Result<Operation, String> {
         let refused = match client.begin(&self.wish, None, Some(&self.reason)).await {
             Ok(Begun::Now(operation)) => return Ok(operation),
@@ -271,7 +270,7 @@ fn came_of(operation: &Operation, after: Duration) -> Value {
     came
 }
 
-/// Returns what is noted of a change that was not made: the reason. It is no evidence.
+/// Returns the record of a change that was not made, with the reason. It is not evidence.
 fn nothing(why: &str) -> Value {
     json!({ "void": why })
 }

@@ -1,6 +1,6 @@
-//! Faults: what is broken, how it is healed, and what shows that it bit.
+//! The nemesis: kinds of faults and their schedule.
 //!
-//! | Nemesis | It does | Evidence that it bit |
+//! | Nemesis | It does | Evidence that it took effect |
 //! |---|---|---|
 //! | `kill` | `kill -9`; started again when it ends | the process is gone |
 //! | `pause` | SIGSTOP, then SIGCONT | the state of the process is T |
@@ -13,15 +13,15 @@
 //! | `bit-flip`, `truncate` | kill, then a bit of the log or of the newest snapshot is flipped, or its file ends early; one node a run | the bytes that are not what they were; and what the node says and does then |
 //! | `sync-error` | `fdatasync` fails with EIO | the process ended, as it must |
 //! | `slow-sync` | `fdatasync` takes seconds | strace holds the process |
-//! | `old-directory` | puts a node's directory back as it was at the founding | the node ended, as it must |
+//! | `old-directory` | puts a node's directory back as it was at bootstrap | the node ended, as it must |
 //! | `damaged-log` | damages the middle of a log and starts its node alone | the node ended, as it must |
 //! | `membership` | a spare machine joins, a node leaves, one takes the place of another, dead or alive, or one is drained; the others go on meanwhile | changes of shards' members that the cluster made |
 //!
 //! ```text
-//!   [Schedule]     what happens when, from a seed
-//!   driver         does it, undoes it, and notes both in the history
-//!   inject         one fault: done, undone, proved
-//!   directories    those of what a node has on its disk         members    those of who belongs to the cluster
+//!   [Schedule]     what happens when, generated from a seed
+//!   driver         executes it and records each fault and heal in the history
+//!   inject         single faults and their evidence
+//!   directories    faults of a data directory         members    membership changes
 //! ```
 
 use std::collections::BTreeSet;
@@ -79,13 +79,13 @@ pub enum Nemesis {
     Membership,
 }
 
-/// Machines beside the nodes that a cluster is founded of, where nodes come and go.
+/// Spare machines for membership changes.
 pub const SPARES: u32 = 2;
 
-/// What there is to know of a kind of fault.
+/// The properties of a kind of fault.
 struct Traits {
     name: &'static str,
-    /// For how many milliseconds one lasts. A change of members does until the cluster is done with it.
+    /// For how many milliseconds one lasts. A membership change does until the cluster is done with it.
     lasts_ms: Range<u64>,
     /// Whether leaders are expected to change by it.
     moves_leaders: bool,
@@ -136,20 +136,20 @@ impl Nemesis {
         self.traits().needs_disk
     }
 
-    /// Returns whether the fault of this name is one that a node must answer by ending.
+    /// Returns whether a node must exit on the fault of this name.
     pub fn must_end(name: &str) -> bool {
         [Self::SyncError, Self::OldDirectory, Self::DamagedLog].iter().any(|it| it.name() == name)
     }
 
-    /// Returns whether the other may begin while this one lasts. Where both could come to nothing
-    /// because of one another, there would be no evidence.
+    /// Returns whether the other may start during this one. Faults that could mask each other would
+    /// leave no evidence.
     fn goes_with(self, other: Self) -> bool {
         let lasting = matches!(self, Self::Kill | Self::Pause | Self::Partition);
         lasting && matches!(other, Self::Kill | Self::Pause) && self != other
     }
 
-    /// Returns whether it counts on nodes that stay where they are: on what a machine had when the cluster
-    /// was founded, or that one which refuses to go on is none that is to be replaced.
+    /// Returns whether it needs fixed membership: it uses a machine's data from bootstrap, or may
+    /// leave a node that refuses to start.
     pub fn needs_same_nodes(self) -> bool {
         self.damages() || self == Self::OldDirectory
     }
@@ -162,22 +162,22 @@ impl Nemesis {
 
 /// When a fault may begin at the latest, and how long it may last: a day.
 const MS_MAX: u64 = 24 * 60 * 60 * 1000;
-/// How long all is well before the first fault.
+/// The fault-free time before the first fault.
 const QUIET_MS: u64 = 500;
-/// How long all is well between two faults.
+/// The fault-free time between two faults.
 const GAP_MS: Range<u64> = 1500..3500;
-/// Time between two moments at which a change of members may begin: less than most take.
+/// Interval between moments at which a membership change may begin: less than most take.
 const CHANGE_INTERVAL_MS: Range<u64> = 500..2000;
 /// How often a fault begins while the one before it lasts, of the kinds that go together.
 const OVERLAP_PROBABILITY: f64 = 0.25;
 
-/// What is to be broken, and when: drawn from a seed before the run begins, written next to its
-/// history, and followed to the letter by whoever is given it again.
+/// A fault schedule: generated from a seed before the run, stored with its history, and exactly
+/// replayable.
 ///
-/// A node is named by its number, or by what it is when its time comes: the leader of a shard.
+/// A target is a node number or a role resolved at injection time, such as a shard's leader.
 ///
-/// Changes of members have a lane of their own, so that the other faults come in the midst of them. Each
-/// begins at its time or, if the cluster is still at the one before, right after that:
+/// Membership changes are scheduled independently, so other faults overlap them. Each starts on
+/// time, or as soon as the previous one finishes:
 ///
 /// ```text
 ///   drawn      1  2  3  4  5  6        kill    partition     kill
@@ -199,14 +199,14 @@ pub struct Schedule {
 pub struct Step {
     /// When it begins, in milliseconds from the beginning of the main phase.
     pub at_ms: u64,
-    /// How long it lasts. A change of members ends when the cluster is done with it.
+    /// How long it lasts. A membership change ends when the cluster is done with it.
     pub lasts_ms: u64,
     /// What is done.
     #[serde(flatten)]
     pub fault: Fault,
 }
 
-/// What is done to whom.
+/// A fault and its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     /// What.
@@ -214,18 +214,18 @@ pub struct Fault {
     /// To whom.
     #[serde(rename = "whom")]
     pub target: Target,
-    /// Of a partition: who hears whom.
+    /// For a partition: its topology.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shape: Option<Shape>,
-    /// Of a disk that decays: what is damaged.
+    /// For corruption: the part that is damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub part: Option<Part>,
-    /// Of a change of members: which.
+    /// Of a membership change: which.
     #[serde(rename = "turn", default, skip_serializing_if = "Option::is_none")]
     pub change: Option<MemberChange>,
 }
 
-/// Who is hit.
+/// The nodes that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
@@ -243,8 +243,8 @@ pub enum Target {
     All,
 }
 
-/// Who comes and who goes. Where that cannot be, as there is no spare machine or there are three nodes, it
-/// is what can.
+/// A kind of membership change. If it is impossible (no spare machine, or only three nodes), a
+/// possible one is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MemberChange {
@@ -260,25 +260,25 @@ pub enum MemberChange {
     Drain,
 }
 
-/// Who hears whom in a partition.
+/// The topology of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Shape {
     /// The nodes that are hit are cut off from the others.
     Apart,
-    /// The nodes that are hit are heard by nobody, and hear everybody.
+    /// One-way: the targets' outgoing traffic is dropped.
     Mute,
-    /// The nodes that are hit hear nobody, and are heard by everybody.
+    /// One-way: the targets' incoming traffic is dropped.
     Deaf,
-    /// The node that is hit hears and is heard by all, and they do not hear one another.
+    /// The target reaches all others, which cannot reach each other.
     Bridge,
-    /// Each node hears and is heard by its neighbours in a ring alone.
+    /// Each node reaches only its neighbours in a ring.
     Ring,
 }
 
 impl Schedule {
-    /// Draws faults of these kinds, in turn, for so long. At most two last at a time, of two kinds, beside
-    /// a change of members.
+    /// Draws faults of these kinds, in turn, for this long. At most two last at a time, of two
+    /// kinds, beside a membership change.
     pub fn draw(kinds: &[Nemesis], nodes: u32, shards: u32, main_ms: u64, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let (changes, kinds): (Vec<_>, Vec<_>) =
@@ -333,8 +333,8 @@ impl Schedule {
 }
 
 impl Schedule {
-    /// Returns what is wrong with a schedule that somebody wrote, for a cluster of so many nodes and
-    /// shards.
+    /// Returns what is wrong with a schedule that somebody wrote, for a cluster of this many nodes
+    /// and shards.
     pub fn mistake(&self, nodes: u32, shards: u32) -> Option<String> {
         self.steps.iter().enumerate().find_map(|(number, step)| {
             let (what, least, most) = match step.fault.target {

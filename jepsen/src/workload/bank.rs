@@ -1,10 +1,9 @@
-//! Banks: money is moved between accounts, and all accounts of a bank are read at once.
+//! The bank workload: transfers between accounts, and atomic reads of all accounts.
 //!
-//! The accounts of a bank are keys of one slot, so that a transaction may have them all; there is a bank
-//! a shard at a time. A transfer counts on two accounts as its client saw them last, by their versions or
-//! by their values, and is refused where that is old: then the same transaction reads all of them
-//! instead. An account holds its balance and the number of the transfer that left it so, so a reading
-//! says of each which transfer it saw.
+//! A bank's accounts share a slot, so one transaction can cover them; each shard has one bank at a
+//! time. A transfer is conditional on the versions or values that its client last saw; if those are
+//! outdated, the same transaction reads all accounts instead. An account stores its balance and the
+//! number of the transfer that wrote it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub(super) const MIX: [(Act, u32); 2] = [(Act::Transfer, 65), (Act::Read, 35)];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Act {
-    /// A transfer by what the client holds of the bank, old or not.
+    /// A transfer based on the client's possibly outdated view.
     Transfer,
     Read,
 }
@@ -43,7 +42,7 @@ struct Change {
     to: Account,
 }
 
-/// Works until told to stop.
+/// Runs until stopped.
 pub(super) async fn run(mut session: Session) {
     // What this client saw last of a bank.
     let mut held: BTreeMap<String, Vec<Account>> = BTreeMap::new();
@@ -129,7 +128,7 @@ impl Session {
             let answer = Answer { mode, accounts, ..sourced(&it.facts) };
             Reply { answer, leader: leader(&it.facts), saw: None }
         });
-        // Whether it is carried out or not changes nothing.
+        // Whether it is executed or not changes nothing.
         self.end(begun, bank, reply, false).await.map(|_| seen)
     }
 
@@ -223,7 +222,7 @@ fn text(account: &Account) -> String {
     format!("{}.{}", account.balance, account.by)
 }
 
-/// Reads it. What is none of ours nobody wrote, so checks see it.
+/// Parses it. Foreign data becomes a value that nobody wrote, so the checker reports it.
 fn parse(text: &str) -> (i64, u64) {
     let parts = text.split_once('.');
     let read = parts.and_then(|(balance, by)| Some((balance.parse().ok()?, by.parse().ok()?)));
@@ -298,7 +297,7 @@ mod tests {
     {"get":{"found":true,"value":"95","revision":"9"}}, {"get":{"found":true,"value64":"_w"}}]}"#;
         let found = found(&serde_json::from_str(answer).expect("it is an answer"));
         let read = |account, balance, by, revision| Account { account, balance, by, revision };
-        // What is none of ours is by nobody.
+        // Foreign data is attributed to no transfer.
         let expected = [
             read(0, 95, 17, 8),
             read(2, -5, 18, 9),

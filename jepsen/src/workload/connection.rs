@@ -1,4 +1,4 @@
-//! Single operations on keys as clients carry them out, and what the answers mean.
+//! Executes single operations and classifies their responses as `ok`, `fail` or `info`.
 //!
 //! | What came over HTTP | of a write | of a read |
 //! |---|---|---|
@@ -11,10 +11,9 @@
 //! | no answer in time, or a connection that broke after it was sent | info | fail |
 //! | something that is not HTTP of a steadfast node | info | fail |
 //!
-//! It goes by what is on the wire, not by what the product's client makes of it. A body that
-//! contradicts its status is noted as such and believed in neither: the write may have been applied.
-//! A read changes nothing, so one without a value never was. The same table for the Redis protocol is in
-//! [`super::redis`].
+//! The classification uses the raw response, not the Rust client's interpretation. A body that
+//! contradicts its status is recorded as such and the write is indeterminate. Reads have no effect,
+//! so an unanswered one is a `fail`. The table for the Redis protocol is in [`super::redis`].
 
 use std::net::SocketAddr;
 
@@ -27,10 +26,10 @@ use steadfast_cli::client::{Client, ClientError};
 use crate::history::{Answer, Kind, Mode, Value};
 use crate::workload::redis;
 
-/// What stands for a value that is none of ours. Nobody writes it, so checkers see it.
+/// A sentinel for unparsable values. No client writes it, so checkers report it.
 pub(super) const FOREIGN: u64 = u64::MAX;
 
-/// A way to one node.
+/// A connection to one node.
 #[derive(Debug)]
 pub(super) enum Connection {
     Http(Client),
@@ -48,7 +47,7 @@ pub(super) struct SeenValue {
     pub(super) revision: Option<u64>,
 }
 
-/// What a write counts on.
+/// A write's precondition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
     /// Nothing.
@@ -82,7 +81,7 @@ pub(super) struct Reply {
 pub(super) struct Failure {
     /// [`Kind::Fail`]: certainly nothing was applied. [`Kind::Info`]: a write may have been, or may be yet.
     pub(super) kind: Kind,
-    /// In a word or two, the same for all of a sort.
+    /// A short reason, the same for all failures of a kind.
     pub(super) why: String,
     pub(super) leader: Option<Leader>,
     /// What the key is instead, where a condition did not hold.
@@ -152,7 +151,7 @@ impl Connection {
         Ok(values)
     }
 
-    /// Stores a value, which has so many bytes at least, for so long or for good.
+    /// Stores a value, padded to a minimum size, with an optional ttl.
     pub(super) async fn put(
         &mut self,
         key: &str,
@@ -238,7 +237,7 @@ fn of_problem(problem: &Problem) -> (Kind, String) {
     }
 }
 
-/// Returns the part of an answer that says where it comes from.
+/// Returns a response's metadata.
 pub(super) fn sourced(facts: &Facts) -> Answer {
     Answer {
         node: Some(facts.node),

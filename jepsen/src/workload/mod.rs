@@ -1,4 +1,4 @@
-//! What clients do.
+//! Workloads: the operations that clients perform.
 //!
 //! | Workload | Clients | It claims |
 //! |---|---|---|
@@ -12,15 +12,14 @@
 //! | `queue` | push to a few lists and pop from them, mostly by blocking pops; at the end drain them | each item is delivered once and in order, unless a pop had an unknown outcome |
 //! | `set` | add elements, each a key of its own, and list them; at the end all through every node | an element that was acknowledged is in the set, one that certainly failed is not |
 //!
-//! Values come from one counter, so each says which write it is of. Clients wait for one answer
-//! before they ask again, and are many: some ask any node, some stick to one, some go to the leader by a
-//! table of their own and are refused where that is wrong. A process whose operation has an unknown outcome
-//! does nothing more: its client goes on under a new number.
+//! Values come from one counter, so each identifies its write. Each client has one request in
+//! flight; some pick any node, some stick to one, and some route to the leader themselves. After an
+//! indeterminate operation a client continues under a new process number.
 //!
 //! ```text
-//!   registers  what sessions do with single keys        bank, set   with several
-//!   session    one client: whom it asks, and what goes into the history
-//!   connection HTTP, and what its answers mean          redis       the same of the Redis protocol
+//!   registers  single-key workloads                     bank, set   multi-key workloads
+//!   session    one client: its routing, and what it records
+//!   connection HTTP requests and their outcomes         redis       the same for the Redis protocol
 //! ```
 
 use std::net::SocketAddr;
@@ -49,7 +48,7 @@ use session::Session;
 /// How long one final read may take, and how often it is tried.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(5);
 const FINAL_ATTEMPTS: usize = 6;
-/// Bytes of data that a node may hold whose keys are to vanish.
+/// The memory limit of a node in the `cache` workload.
 pub(crate) const CACHE_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of each of their values.
 const CACHE_VALUE_BYTES: usize = 16 << 10;
@@ -112,7 +111,7 @@ impl Workload {
         if matches!(self, Self::Append | Self::Queue) { Protocol::Redis } else { Protocol::Http }
     }
 
-    /// Returns why its clients cannot speak this, if they cannot.
+    /// Returns why the workload does not support this protocol, if so.
     pub fn unspoken(self, protocol: Protocol) -> Option<&'static str> {
         if protocol == Protocol::Http && self.protocol() == Protocol::Redis {
             return Some("its clients speak only the Redis protocol");
@@ -124,7 +123,7 @@ impl Workload {
         )
     }
 
-    /// Whether keys may vanish, for there is no room for all of them.
+    /// Whether keys may be evicted.
     pub fn evicts(self) -> bool {
         self == Self::Cache
     }
@@ -144,7 +143,7 @@ impl Workload {
         }
     }
 
-    /// Returns the keys of a run with so many shards.
+    /// Returns the keys of a run with this many shards.
     pub fn keys(self, shards: u32, protocol: Protocol) -> Keys {
         let (count, operations) = match self {
             // Many clients for one key.
@@ -152,7 +151,7 @@ impl Workload {
             Self::Counter | Self::Bank => (shards, 2000),
             // Each read puts a whole list into the history, and each unknown pop excuses a later loss in its queue.
             Self::Append | Self::Queue => (shards, 200),
-            // Time between two writes of a key; and one of unknown outcome spoils what comes after.
+            // Leave time between writes of a key; an indeterminate one weakens later checks.
             Self::Ttl => (shards.saturating_mul(10), 150),
             Self::Register => (shards.saturating_mul(2), 1000),
             Self::Cache => (CACHE_KEYS, 1000),
@@ -163,7 +162,7 @@ impl Workload {
         Keys::new(shards, count, if is_searched { 150 } else { operations })
     }
 
-    /// Starts so many clients.
+    /// Starts this many clients.
     pub fn start(self, shared: &Arc<Shared>, concurrency: usize) -> JoinSet<()> {
         let mut clients = JoinSet::new();
         for number in 0..concurrency {
@@ -198,7 +197,7 @@ impl Workload {
         }
     }
 
-    /// Removes every key, as far as nodes answer: somebody else's cluster is left as it was.
+    /// Deletes the run's keys, best effort, to leave an existing cluster as it was.
     ///
     /// That is no part of the history.
     pub async fn clean(self, shared: &Shared, client: &Client) {
@@ -221,7 +220,7 @@ pub struct Counts {
     pub ok: AtomicU64,
     /// Certainly not done.
     pub fail: AtomicU64,
-    /// Nobody knows.
+    /// Indeterminate.
     pub info: AtomicU64,
 }
 
@@ -230,7 +229,7 @@ pub struct Counts {
 pub struct Shared {
     /// Where everything is noted.
     pub recorder: Arc<Recorder>,
-    /// Target they ask. Not all need belong to the cluster at a time.
+    /// The machines that they use, not all of which need be members.
     pub machines: Vec<Machine>,
     /// How it is going.
     pub counts: Counts,
@@ -238,7 +237,7 @@ pub struct Shared {
     /// What all keys of the run begin with.
     prefix: String,
     protocol: Protocol,
-    /// What nodes want to see, if they want anything.
+    /// The token, if the nodes require one.
     token: Option<Token>,
     stop: AtomicBool,
     processes: AtomicU64,
@@ -273,13 +272,13 @@ impl Shared {
         }
     }
 
-    /// Returns the same, of clients that speak this and show this token.
+    /// Sets the protocol and token.
     #[must_use]
     pub fn speaking(self, protocol: Protocol, token: Option<Token>) -> Self {
         Self { protocol, token, ..self }
     }
 
-    /// Returns the same, of clients that do this.
+    /// Sets the workload.
     #[must_use]
     pub fn working(self, workload: Workload) -> Self {
         Self { value_bytes: workload.value_bytes(), ..self }
@@ -320,9 +319,8 @@ pub fn client(
 
 /// A machine that clients ask. Clones share what is known of its node.
 ///
-/// A machine keeps its number and its addresses for a whole run. The id of its node in the cluster may
-/// change: where one was taken off the map another begins, on an empty directory, under an id of its own.
-/// So who is where is known by the nodes' own word.
+/// A machine keeps its number and addresses for the whole run, but its node id may change: a
+/// removed node is succeeded by a new one on an empty directory. So ids are learned from the nodes.
 #[derive(Clone, Debug)]
 pub struct Machine {
     /// Where it serves clients over HTTP.
@@ -353,7 +351,7 @@ impl Machine {
         Some(self.node.load(Ordering::Relaxed)).filter(|node| *node != 0)
     }
 
-    /// Notes what its node says.
+    /// Records what its node says.
     pub fn set_node(&self, node: Option<u32>) {
         self.node.store(node.unwrap_or(0), Ordering::Relaxed);
     }
@@ -361,9 +359,9 @@ impl Machine {
 
 /// The keys of a run, by number: some are in use at a time, each for a while.
 ///
-/// A key retires after some operations and a new one takes its place, so that no key's history
-/// grows long and keys of all shards have their turn: key after key is of the next shard, as a cluster
-/// that was just founded spreads its slots. Where somebody else's spreads them otherwise, so be it.
+/// A key is retired after some operations, which keeps each key's history short. Successive keys go
+/// to successive shards, assuming the slot layout of a new cluster; another layout only skews the
+/// spread.
 #[derive(Debug)]
 pub struct Keys {
     /// Those in use, and how often each was.
@@ -375,7 +373,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Returns so many keys of so many shards, each for so many operations.
+    /// Returns this many keys of this many shards, each for this many operations.
     fn new(shards: u32, count: u32, operations: u64) -> Self {
         let count = u64::from(count.max(1));
         let active = (0..count).map(|number| (number, 0)).collect();
@@ -410,8 +408,8 @@ impl Keys {
         chosen
     }
 
-    /// Returns the shard of a key in a cluster that was founded with so many, from 1: their ranges of slots
-    /// are as equal as can be, one after another.
+    /// Returns the shard of a key in a cluster that was bootstrapped with so many, from 1: their
+    /// ranges of slots are as equal as can be, one after another.
     fn shard(&self, key: &str) -> u32 {
         let slot = u32::from(slot::of(key.as_bytes()));
         let begins = |shard: u32| (shard - 1) * u32::from(slot::COUNT) / self.shards;

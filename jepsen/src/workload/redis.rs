@@ -1,4 +1,4 @@
-//! A client of the Redis protocol, and what its answers mean.
+//! A Redis client, and the classification of its replies.
 //!
 //! | Answer | to a write | to a read |
 //! |---|---|---|
@@ -9,8 +9,8 @@
 //! | no answer in time, a connection that broke | info | fail |
 //! | no connection, so nothing was sent | fail | fail |
 //!
-//! The errors are those of `docs/redis.md`. A connection whose answer did not come is closed: what came on it
-//! next would be the answer to something else.
+//! The errors are those of `docs/redis.md`. A connection is closed after a timeout, because a late
+//! reply would be matched to the wrong command.
 
 #![expect(clippy::result_large_err, reason = "there are few, and each ends an operation")]
 
@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::history::{Answer, Kind, Mode, Value};
 use crate::workload::connection::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue};
 
-/// What errors begin with that say that nothing was applied.
+/// Error prefixes that mean nothing was applied.
 const NOT_APPLIED: [&str; 5] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "OOM"];
 /// How long a pop blocks, in seconds: well within the shortest timeout of a client.
 const BLOCK_SECONDS: &str = "0.05";
@@ -41,7 +41,7 @@ pub(super) struct Connection {
     transactions: u64,
 }
 
-/// What a node answers.
+/// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Word {
     Nil,
@@ -158,8 +158,8 @@ impl Connection {
         Ok(self.reply(self.saw(item)?.map_or(Value::Null, |saw| Value::One(saw.value))))
     }
 
-    /// Has the next transaction fail if the key changes from now on, and sees that it is as it was seen.
-    /// Nothing is written by it, whatever comes of it.
+    /// Watches the key for the next transaction and verifies that it is unchanged. This never
+    /// writes.
     async fn watch(&mut self, key: &str, expected: u64) -> Result<(), Failure> {
         let refused = |failure| Failure { kind: Kind::Fail, ..failure };
         let asked = self.ask([&["UNWATCH"], &["WATCH", key], &["GET", key]]).await;
@@ -173,7 +173,7 @@ impl Connection {
         }
     }
 
-    /// Carries out one command in a transaction, and returns its answer.
+    /// Executes one command in a transaction, and returns its answer.
     async fn exec(&mut self, command: &[&str]) -> Result<Word, Failure> {
         let [_, _, done] = self.ask([&["MULTI"], command, &["EXEC"]]).await?;
         match done {
@@ -215,7 +215,7 @@ impl Connection {
         Err(Failure::new(Kind::Info, format!("no answer: {why}")))
     }
 
-    /// Reads a value; one that is none of ours nobody wrote.
+    /// Parses a value; foreign data becomes one that nobody wrote.
     fn saw(&self, value: Word) -> Result<Option<SeenValue>, Failure> {
         match value {
             Word::Nil => Ok(None),
@@ -233,7 +233,7 @@ impl Connection {
         Reply { answer, leader: Some(Leader::At(self.address)), saw: None }
     }
 
-    /// Returns what an answer means that is none to the command.
+    /// Classifies an error or an unexpected reply.
     fn failure(&self, answer: Word) -> Failure {
         let Word::Error(text) = answer else {
             return Failure::new(Kind::Info, format!("strange: {answer:?}"));
@@ -250,8 +250,8 @@ impl Connection {
     }
 }
 
-/// Returns whether the node has not closed a connection on which no answer is due: what would be sent to it now
-/// would be lost for certain, and nobody could tell.
+/// Returns whether an idle connection is still open. A request on a closed one would be needlessly
+/// indeterminate.
 fn is_open(stream: &TcpStream) -> bool {
     matches!(stream.try_read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }

@@ -1,4 +1,4 @@
-//! Single keys: what clients of `register`, `cas`, `counter`, `ttl` and `cache` do with them.
+//! The single-key workloads: `register`, `cas`, `counter`, `ttl` and `cache`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use crate::workload::connection::SeenValue;
 use crate::workload::session::Session;
 use crate::workload::{FINAL_ATTEMPTS, FINAL_READERS, Shared, Workload};
 
-/// Times to live, in milliseconds. The ends are drawn as often as the middle, on a scale of factors.
+/// The range of ttls in milliseconds, sampled log-uniformly.
 const TTL_MS: std::ops::RangeInclusive<u64> = 50..=5000;
-/// How long it takes until all is gone, by a clock that runs as slow as one may.
+/// How long until everything has expired, even by the slowest allowed clock.
 const GONE: Duration = Duration::from_millis(5500);
 
 /// Something that a client does with a key.
@@ -70,7 +70,7 @@ pub(super) fn mix(workload: Workload) -> &'static [(Act, u32)] {
     }
 }
 
-/// Works until told to stop. How an operation ended is in the history, and a client goes on in any case.
+/// Runs until stopped. How an operation ended is in the history, and a client goes on in any case.
 pub(super) async fn run(mut session: Session, mix: &'static [(Act, u32)]) {
     // What this client saw last of a key: a value, or that there was none.
     let mut seen: BTreeMap<String, Option<SeenValue>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! One client: it does one thing at a time, and every thing that it does is in the history.
+//! One client: it performs one operation at a time and records each in the history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::workload::{Machine, Protocol, Shared, redis};
 const TIMEOUTS_MS: [u64; 4] = [200, 300, 400, 500];
 /// How long a client waits before it asks again where it was turned away.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);
-/// Of so many requests that would go to a node of no cluster one does: it must serve nothing.
+/// One in this many requests for a non-member is really sent: it must serve nothing.
 const STRANGER_ONE_OF: u32 = 50;
 /// Keys whose leader a client remembers.
 const LEADERS_MAX: usize = 1000;
@@ -39,14 +39,13 @@ enum Route {
     Any,
     /// Always this one.
     One(usize),
-    /// The leader, by a table of its own, whose word is no other's: keys and the nodes that led them. Who does
-    /// not lead refuses. Every other read goes to any node, which over HTTP answers it from its own replica.
+    /// The leader, by the client's own table of keys and leaders; other nodes reject the request.
+    /// Every other read goes to any node, which over HTTP serves it from its own replica.
     Leader(BTreeMap<String, u32>),
 }
 
 impl Session {
-    /// Returns the client with this number. Of three one asks any node, one always the same, and one the
-    /// leader that it knows.
+    /// Returns the client with this number. The three routes are assigned round-robin.
     pub(super) fn new(shared: &Arc<Shared>, number: usize) -> Self {
         let route = match number % 3 {
             0 => Route::Any,
@@ -59,7 +58,7 @@ impl Session {
         Self::with(shared, number, route, timeout)
     }
 
-    /// Returns a client that asks one node alone, and patiently.
+    /// Returns a client for one node, with a long timeout.
     pub(super) fn patient(shared: &Arc<Shared>, number: usize, machine: usize) -> Self {
         Self::with(shared, number, Route::One(machine), super::FINAL_TIMEOUT)
     }
@@ -87,8 +86,7 @@ impl Session {
         }
     }
 
-    /// Returns whether it may ask for lists: nodes that must not pass requests on refuse them, for a
-    /// page has the leaders of all shards.
+    /// Returns whether it may list keys, which needs forwarding because a page spans all shards.
     pub(super) fn lists(&self) -> bool {
         !matches!(self.route, Route::Leader(_)) && self.shared.protocol == Protocol::Http
     }
@@ -99,7 +97,7 @@ impl Session {
         self.shared.key(number)
     }
 
-    /// Draws one of some things to do, each with how often out of a hundred times.
+    /// Picks an action by weight, in percent.
     pub(super) fn draw<T: Copy>(&mut self, mix: &[(T, u32)]) -> T {
         let mut percent = self.random.random_range(0..100);
         for &(act, share) in mix {
@@ -121,7 +119,7 @@ impl Session {
         self.end(begun, key, read, false).await
     }
 
-    /// Stores a value, for so long or for good.
+    /// Stores a value, with an optional ttl.
     pub(super) async fn write(&mut self, key: &str, value: u64, ttl_ms: Option<u64>) -> Kind {
         let asked = Answer { value: Value::One(value), ttl_ms, ..Answer::default() };
         let call = self.call(Function::Write, key, asked);
@@ -221,8 +219,8 @@ impl Session {
         (machine, self.shared.recorder.invoke(call))
     }
 
-    /// Returns this machine if its node belongs to the cluster, and else mostly another whose does: requests
-    /// that nobody can answer show little.
+    /// Returns this machine if its node is a member, otherwise usually a member: unanswerable
+    /// requests test little.
     fn mostly_member(&mut self, machine: usize) -> usize {
         if self.shared.machines[machine].node().is_some()
             || self.random.random_range(0..STRANGER_ONE_OF) == 0
@@ -236,7 +234,7 @@ impl Session {
         members[self.random.random_range(0..members.len())]
     }
 
-    /// Notes how it ended, and learns who leads the key. Returns what was seen.
+    /// Records how it ended, and learns who leads the key. Returns what was seen.
     pub(super) async fn end(
         &mut self,
         begun: Begun,
@@ -263,25 +261,25 @@ impl Session {
             self.process = self.shared.next_process();
             return Err(Kind::Info);
         }
-        // A read changes nothing, so one without a value never was.
+        // Reads have no effect, so an unanswered one is a `fail`.
         if let Some(current) = current {
             self.refused(begun, why, current);
             return Err(Kind::Fail);
         }
         recorder.complete(begun, End::Fail(why));
         counts.fail.fetch_add(1, Ordering::Relaxed);
-        // Whoever refused would refuse again.
+        // Back off: an immediate retry would be rejected too.
         tokio::time::sleep(REFUSED_PAUSE).await;
         Err(Kind::Fail)
     }
 
-    /// Notes that a condition did not hold, and what there is instead.
+    /// Records that a condition did not hold, and what there is instead.
     pub(super) fn refused(&self, begun: Begun, why: String, current: Answer) {
         self.shared.recorder.complete(begun, End::Refused(why, current));
         self.shared.counts.fail.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Learns who leads a key, from an answer or a refusal; from silence that the one who led may not.
+    /// Updates a key's leader from a response or a redirect, and forgets it after a timeout.
     fn learn(&mut self, key: &str, leader: Option<Leader>) {
         let Route::Leader(leaders) = &mut self.route else { return };
         if LEADERS_MAX <= leaders.len() {

@@ -1,8 +1,8 @@
-//! A set: elements are added while things break, and counted when they are whole again.
+//! The set workload: elements are added under faults and read back after healing.
 //!
-//! The set is read by lists, page by page, each page an operation of its own: now and then while things
-//! break, and in the end through every node. Where a node cannot list all of it in the end, as when one
-//! shard has no leader, or over Redis, it is read key by key: every key that anybody tried to add, as one operation.
+//! The set is read by listing, each page as one operation: occasionally under faults, and finally
+//! through every node. If the final listing is impossible (a leaderless shard, or the Redis
+//! protocol), every key that was ever attempted is read individually, as one operation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use crate::workload::connection::{FOREIGN, Reply, number};
 use crate::workload::session::Session;
 use crate::workload::{FINAL_ATTEMPTS, FINAL_READERS, Shared};
 
-/// Of so many acts of a client that lists one is a list.
+/// One in this many operations of a listing client is a listing.
 const LIST_ONE_OF: u32 = 300;
-/// And of so many after an addition of unknown outcome: then a reading may be behind.
+/// The same after an indeterminate add, when a read is likeliest to be stale.
 const LIST_ONE_OF_UNKNOWN: u32 = 3;
 /// Keys of a page while things break: less than there may be, so that a list has many.
 const PAGE_KEYS: u32 = 200;
 /// Keys that are read together in the end, where keys are.
 const ELEMENTS_AT_ONCE: usize = 50;
-/// Most pages of one list: more than any run has elements for.
+/// Maximum pages of one list: more than any run has elements for.
 const PAGES_MAX: usize = 100_000;
 
-/// Works until told to stop.
+/// Runs until stopped.
 pub(super) async fn run(mut session: Session) {
     let mut one_of = LIST_ONE_OF;
     while !session.shared.stopped() {
@@ -47,7 +47,7 @@ pub(super) async fn run(mut session: Session) {
     }
 }
 
-/// Lists the whole set. Returns whether its end was reached, where a page is asked for so often.
+/// Lists the whole set, with this many attempts per page. Returns whether it reached the end.
 async fn list(session: &mut Session, limit: u32, attempts: usize) -> bool {
     let (mut after, mut cursor) = (Value::Null, None);
     for _ in 0..PAGES_MAX {
@@ -110,8 +110,8 @@ async fn read_by_key(shared: &Arc<Shared>, machine: usize) {
 }
 
 impl Session {
-    /// Reads a page of the set: of so many elements, after this one, which the cursor says too. Returns
-    /// its last element, and the cursor of the next.
+    /// Reads a page of the set: of this many elements, after this one, which the cursor says too.
+    /// Returns its last element, and the cursor of the next.
     async fn list(
         &mut self,
         limit: u32,
@@ -144,8 +144,8 @@ impl Session {
         if is_its { element } else { FOREIGN }
     }
 
-    /// Returns which of the elements are there, by the word of one node. An element is what its key says;
-    /// another value is an element that nobody added.
+    /// Returns which of the elements are there, according to one node. An element is what its key
+    /// says; another value is an element that nobody added.
     async fn elements(&mut self, machine: usize, elements: &[u64]) -> Result<Vec<u64>, String> {
         let keys: Vec<_> = elements.iter().map(|element| self.shared.key(*element)).collect();
         let mut attempt = 1;

@@ -1,13 +1,14 @@
-//! `GET /v1/export`: a list with values, streamed.
+//! `GET /v1/export`: a streamed listing with values.
 //!
-//! The next page is read when the client has taken the one before, so an export holds one page,
-//! however many keys there are, and a shorter one where many clients have yet to take theirs. Its first
-//! page is read before the answer begins: what is wrong by then is a problem as elsewhere. Later the connection breaks, without an end mark.
+//! The next page is read only once the client has received the previous one, so an export buffers
+//! one page, and a smaller one under memory pressure. The first page is read before the response
+//! starts, so early errors are ordinary problem responses. A later error aborts the connection
+//! without an end mark.
 //!
-//! Collections that are too large for a page: they are read in parts, each as of its own moment.
+//! A collection too large for a page is read in parts, each at a different moment.
 //!
-//! What is in a hash or a set throughout comes exactly once. The places of a list move when others take from it, so
-//! one that has changed is begun anew, and its lines with it: who imports them keeps the last.
+//! An item that stays in a hash or set throughout is exported exactly once. List indexes shift on
+//! pops, so a list that changed is exported again from the start; an import keeps the last copy.
 
 use std::convert::Infallible;
 use std::io;
@@ -51,17 +52,17 @@ const KNOWN: [Name; 6] = [
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 const STALENESS_MS: HeaderName = HeaderName::from_static(header::STALENESS_MS);
 
-/// More keys than any cluster has: a cursor that counts more is none.
+/// More keys than any cluster has: a cursor with a higher count is invalid.
 const COUNT_MAX: u64 = 1 << 48;
 
-/// What a client asks for.
+/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Parameters {
     /// What the keys begin with.
     prefix: Bytes,
-    /// The least key.
+    /// The first key.
     from: Bytes,
-    /// The keys of the part before the cursor.
+    /// The number of keys before the cursor.
     keys: u64,
     /// How long a page may take.
     timeout: Duration,
@@ -69,7 +70,7 @@ struct Parameters {
     consistency: Consistency,
 }
 
-/// An export on its way.
+/// An export in progress.
 #[derive(Debug)]
 struct Export {
     node: Node,
@@ -116,7 +117,7 @@ pub(super) async fn export(
     let mut first = export.manifest(at_ms);
     first.extend_from_slice(&keys);
     let rest = stream::unfold(export, |mut export| async move {
-        // A node that is about to stop ends it after a cursor, so that it can go on at another.
+        // A stopping node ends the stream after a cursor, so the client can resume elsewhere.
         if export.ended || export.draining.begun().now_or_never().is_some() {
             return None;
         }
@@ -148,7 +149,7 @@ fn parse(uri: &Uri, headers: &HeaderMap, cluster: ClusterId) -> Result<Parameter
     let (keys, from) = match query.get(Name::Cursor) {
         None => (0, Bytes::new()),
         Some(text) => {
-            // Without a count it is the cursor of a list, or none at all.
+            // Without a count it is a list cursor, or invalid.
             let (keys, rest) = text.split_once('.').unwrap_or_default();
             let keys: Option<u64> = keys.parse().ok().filter(|keys| *keys <= COUNT_MAX);
             let cursor = Cursor::parse(if keys.is_some() { rest } else { "" }, cluster)?;
@@ -199,7 +200,7 @@ impl Export {
         }
         self.seen = page.facts;
         let mut out = Vec::new();
-        // What is left of a time to live was counted just now.
+        // The remaining TTL is relative to now.
         let now_ms = self.node.wall_ms();
         let mut upto = page.upto;
         let mut keys = page.keys.into_iter().peekable();
@@ -227,7 +228,7 @@ impl Export {
         Ok(self.close(upto, out))
     }
 
-    /// Returns lines of a collection that has no room in a page.
+    /// Returns lines of a collection too large for a page.
     async fn part(&mut self, mut large: Large) -> Result<Bytes, Cut> {
         let (consistency, deadline) = (self.asked.consistency, Instant::now() + self.asked.timeout);
         let (line, then) = large.next(&self.node, consistency, deadline).await?;
@@ -239,13 +240,13 @@ impl Export {
         match then {
             Then::GoOn => self.open = Some(large),
             Then::LookAgain => self.asked.from = large.key,
-            // What lies behind it was not looked at yet.
+            // The keys after it have not been read yet.
             Then::End => return Ok(self.close(Some(large.key), out)),
         }
         Ok(out.into())
     }
 
-    /// Ends a page behind this key, or the export.
+    /// Ends the page after this key, or the whole export.
     fn close(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
         let keys = self.asked.keys;
         match upto {
@@ -260,7 +261,7 @@ impl Export {
                 Line { end: Some(End { keys }), ..Line::default() }.push_to(&mut out);
             }
         }
-        // It may wait for its reader, and the room that it did not need with it.
+        // The buffer may wait for a slow reader, so release its spare capacity.
         out.shrink_to_fit();
         out.into()
     }
@@ -277,9 +278,9 @@ fn line(listed: &Listed, now_ms: u64) -> Line {
     Line { ttl_ms, expires_at_ms, ..line }
 }
 
-/// Items that are read at once. They are fewer where they are long.
+/// Maximum items per read; fewer if they are large.
 const ITEMS_AT_ONCE: &str = "4096";
-/// How often a list is begun.
+/// Maximum attempts to export a changing list.
 const BEGINNINGS_MAX: u32 = 5;
 
 /// A collection that is being read.
@@ -288,9 +289,9 @@ struct Large {
     key: Bytes,
     kind: Kind,
     revision: Revision,
-    /// The line that it begins with, but for the items.
+    /// Its first line, without the items.
     first: Line,
-    /// Where to go on. 0: at the beginning.
+    /// The scan cursor; 0 at the start.
     place: i64,
     beginnings: u32,
 }
@@ -302,14 +303,14 @@ enum Then {
     GoOn,
     /// These were the last.
     End,
-    /// The key is gone, or holds something else by now.
+    /// The key was deleted or changed its type.
     LookAgain,
 }
 
 /// Why an export ends early.
 #[derive(Debug, thiserror::Error)]
 enum Cut {
-    /// Nothing more can be read.
+    /// A read failed.
     #[error(transparent)]
     Unread(#[from] RequestError),
     /// A list changes faster than it can be read.
@@ -318,7 +319,7 @@ enum Cut {
 }
 
 impl Large {
-    /// Begins with what a page said of it.
+    /// Starts from the page's entry for the key.
     fn new(listed: &Listed, line: Line) -> Self {
         let first = Line { kind: Some(listed.kind.name().to_owned()), ..line };
         let (key, kind, revision) = (listed.key.clone(), listed.kind, listed.revision);

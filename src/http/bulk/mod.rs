@@ -1,18 +1,17 @@
-//! `GET /v1/export` and `POST /v1/import`: all keys as lines of JSON, out and in.
+//! `GET /v1/export` and `POST /v1/import`: all keys as NDJSON.
 //!
-//! Both go through the cluster's front door, a bounded piece at a time: an export is a list, page by
-//! page, and an import is puts. So neither is a snapshot nor a transaction, and neither stands in the
-//! way of other requests.
+//! Both use the normal request path in bounded steps: an export lists page by page, an import
+//! issues puts. So neither is a snapshot or a transaction, and neither blocks other requests.
 //!
 //! ```text
 //!   export   page -> lines -> the client takes them -> next page
 //!   import   lines -> window -> puts, all at once -> their answers -> next window
 //! ```
 //!
-//! 1. What an answer, or an error, says is imported is imported: all lines up to the one it names.
-//! 2. Of lines beyond that one nothing took effect, or the outcome is `unknown`. No line is written
-//!    again by itself: who imports it again may overwrite what others wrote meanwhile.
-//! 3. An export ends with its end mark, or was cut.
+//! 1. All lines up to the one that a response or an error names are imported.
+//! 2. Later lines had no effect, unless the outcome is `unknown`. No line is retried automatically,
+//!    because that could overwrite concurrent writes.
+//! 3. An export without its end mark is truncated.
 
 use axum::extract::Request;
 use axum::http::HeaderName;

@@ -1,6 +1,4 @@
-//! How the cluster does as a cache, as far as this node knows.
-//!
-//! Which keys go when a node is full.
+//! Cache statistics, top keys and the eviction policy, as this node knows them.
 
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
@@ -23,10 +21,10 @@ use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, auth};
 
-/// How many keys are told if nobody says.
+/// Default number of top keys.
 const KEYS_DEFAULT: usize = 20;
 
-/// Shows how well it does.
+/// Returns cache statistics.
 pub(in crate::http) fn show(app: &App) -> Handled {
     let node = &app.node;
     let counts = node.cache_counts();
@@ -49,7 +47,7 @@ pub(in crate::http) fn show(app: &App) -> Handled {
     Ok(json(StatusCode::OK, &view))
 }
 
-/// Shows the keys that stand out.
+/// Returns the largest or most used keys.
 pub(in crate::http) fn keys<'a>(
     app: &'a App,
     _: &'a Asker,

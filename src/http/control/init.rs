@@ -1,4 +1,4 @@
-//! The request that founds a cluster.
+//! Parses the request that bootstraps a cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::http::problem::refused;
 
 /// Longest body: a hundred long addresses.
 pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
-/// How long founding may take by default: it dials every node.
+/// Default bootstrap timeout: it dials every node.
 pub(super) const TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;
 
 const NAME_EACH: &str = "name the peer address of each node once: --node a:7401 --node b:7401 \
                          --node c:7401, or {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]}";
 const EXAMPLE: &str = "send {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]} as application/json";
 
-/// Refuses a body that is not said to be JSON.
+/// Rejects a body not declared as JSON.
 pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     body::check_json(headers, EXAMPLE)
 }

@@ -1,16 +1,12 @@
-//! What operators ask of the cluster's members: who comes, who goes, who rests.
+//! Membership changes: add, remove, replace and drain nodes.
 //!
 //! ```text
-//!   request -> Asked, Terms -> dry_run=true   Node::plan    200 the plan, and nothing has begun
-//!                              otherwise      Node::begin   202 the operation, which goes on by itself
-//!                                                           200 it is so already, by which operation
+//!   request -> dry_run=true   Node::plan    200 the plan; nothing was started
+//!              otherwise      Node::begin   202 the operation, which runs asynchronously
+//!                                           200 already in effect, and by which operation
 //! ```
 //!
-//! Whoever was answered may go: `GET /v1/operations/{id}` says how far it has come, at any node.
-//!
-//! What is planned and what goes on, as wire types.
-//!
-//! Why nothing has begun, and what would help.
+//! Changes run asynchronously: `GET /v1/operations/{id}` reports progress at any node.
 
 use std::net::IpAddr;
 
@@ -49,19 +45,19 @@ const JOIN_EXAMPLE: &str = "send {\"peer\": \"d:7401\"} as application/json, and
                             have it take the place of node 2";
 const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 
-/// How something is asked for, whatever it is.
+/// Options common to all membership changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ChangeOptions {
-    /// Only what would come of it is wanted.
+    /// Only return the plan.
     dry_run: bool,
     /// The version of the plan that the operator has seen.
     planned: Option<Epoch>,
-    /// Who asks, and why: see [`requester`].
+    /// The requester and reason: see [`requester`].
     by: String,
     deadline: Instant,
 }
 
-/// Takes a new node in, in the place of another if that is asked for.
+/// Adds a node, optionally replacing another.
 pub(in crate::http) fn join<'a>(
     app: &'a App,
     asker: &'a Asker,
@@ -70,7 +66,7 @@ pub(in crate::http) fn join<'a>(
     Box::pin(take_in(app, asker, request))
 }
 
-/// Takes a node out.
+/// Removes a node.
 pub(in crate::http) fn remove<'a>(
     app: &'a App,
     asker: &'a Asker,
@@ -79,7 +75,7 @@ pub(in crate::http) fn remove<'a>(
     Box::pin(change(app, asker, request, |node| ChangeRequest::Remove { node }))
 }
 
-/// Has a node lead nothing.
+/// Drains a node of leadership.
 pub(in crate::http) fn drain<'a>(
     app: &'a App,
     asker: &'a Asker,
@@ -88,7 +84,7 @@ pub(in crate::http) fn drain<'a>(
     Box::pin(change(app, asker, request, |node| ChangeRequest::Drain { node }))
 }
 
-/// Takes a drain back.
+/// Undrains a node.
 pub(in crate::http) fn undrain<'a>(
     app: &'a App,
     asker: &'a Asker,
@@ -97,7 +93,7 @@ pub(in crate::http) fn undrain<'a>(
     Box::pin(change(app, asker, request, |node| ChangeRequest::Undrain { node }))
 }
 
-/// Begins no more moves of replicas.
+/// Pauses rebalancing.
 pub(in crate::http) fn pause<'a>(
     app: &'a App,
     asker: &'a Asker,
@@ -106,7 +102,7 @@ pub(in crate::http) fn pause<'a>(
     Box::pin(change_all(app, asker, request, ChangeRequest::Pause))
 }
 
-/// Goes on with them.
+/// Resumes rebalancing.
 pub(in crate::http) fn resume<'a>(
     app: &'a App,
     asker: &'a Asker,
@@ -115,7 +111,7 @@ pub(in crate::http) fn resume<'a>(
     Box::pin(change_all(app, asker, request, ChangeRequest::Resume))
 }
 
-/// Shows what was asked for of late.
+/// Lists recent operations.
 pub(in crate::http) fn operations(app: &App) -> Handled {
     member(&app.node)?;
     let operations = app.node.operations().iter().map(of_operation).collect();
@@ -138,8 +134,7 @@ pub(in crate::http) fn operation<'a>(
     })
 }
 
-/// Refuses to speak for a cluster that the node does not belong to: who asks several nodes goes on to
-/// the next.
+/// Fails on a node outside any cluster, so that the client tries the next one.
 fn member(node: &Node) -> Result<(), Box<Problem>> {
     node.status().member.map(drop).ok_or_else(no_cluster)
 }
@@ -156,7 +151,7 @@ async fn take_in(app: &App, asker: &Asker, request: Request) -> Handled {
     Ok(auth::audited(answer, String::from_utf8_lossy(&body).into_owned()))
 }
 
-/// Does something to the node that the path names.
+/// Applies a change to the node named in the path.
 async fn change(
     app: &App,
     asker: &Asker,
@@ -168,7 +163,7 @@ async fn change(
     change_all(app, asker, request, asked(named)).await
 }
 
-/// Does something that needs no body.
+/// Applies a cluster-wide change, which has no body.
 async fn change_all(app: &App, asker: &Asker, request: Request, asked: ChangeRequest) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
@@ -224,7 +219,7 @@ impl ChangeOptions {
     }
 }
 
-/// Returns why an operator asks. It will be shown on terminals, so none may obey it.
+/// Returns the operator's reason. It is shown on terminals, so control characters are rejected.
 fn reason<'a>(query: &'a Query<'_>) -> Result<&'a str, Box<Problem>> {
     let reason = query.get(Name::Reason).unwrap_or_default();
     let refuse = |detail: String| bad_parameter(detail, "reason=new%20disk");
@@ -274,7 +269,7 @@ fn no_such_operation(id: &str) -> Box<Problem> {
     refused(404, code::NO_SUCH_OPERATION, "There is no such operation", detail, hint)
 }
 
-/// Returns what would come of what was asked for.
+/// Converts a plan to its wire type.
 fn of_plan(plan: &plan::Plan, asked: &ChangeRequest) -> Plan {
     let refused = !plan.blocked.is_empty();
     Plan {
@@ -287,7 +282,7 @@ fn of_plan(plan: &plan::Plan, asked: &ChangeRequest) -> Plan {
     }
 }
 
-/// Returns the plan for what is so already: there is nothing to do.
+/// Returns the empty plan for a change that is already in effect.
 fn of_already(already: &changes::Already) -> Plan {
     let operation = already.operation.as_ref().map(of_operation);
     Plan {
@@ -356,7 +351,7 @@ fn of_operation(progress: &Progress) -> Operation {
     }
 }
 
-/// Returns who asks and why, as the cluster's map keeps it: no address has a space.
+/// Joins the requester's address and reason as the cluster map stores them; an address has no spaces.
 fn requester(sender: IpAddr, reason: &str) -> String {
     if reason.is_empty() { sender.to_string() } else { format!("{sender} {reason}") }
 }
@@ -365,10 +360,10 @@ fn count(of: usize) -> u32 {
     u32::try_from(of).unwrap_or(u32::MAX)
 }
 
-/// How far the port for peers is above that for clients, where nobody chooses others.
+/// The default offset from the client port to the peer port.
 const PEER_PORT_ABOVE: u16 = 100;
 
-/// Says why what was asked for has not begun, or may not have.
+/// Explains why a change did not start, or may not have.
 fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
     let detail = error.to_string();
     match error {
@@ -408,8 +403,7 @@ fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
     }
 }
 
-/// Returns what was probably meant by a port where clients are served: most nodes have that of their
-/// peers a hundred above it.
+/// Guesses the peer port when a client port was given: by default it is 100 higher.
 fn peer_port(named: &Address, asked: &ChangeRequest) -> String {
     let probable = named.0.rsplit_once(':').and_then(|(host, port)| {
         let port = port.parse::<u16>().ok()?.checked_add(PEER_PORT_ABOVE)?;
@@ -424,7 +418,7 @@ fn peer_port(named: &Address, asked: &ChangeRequest) -> String {
     format!("{command}   # unless its --peer names another port")
 }
 
-/// Returns what would work instead of what is refused.
+/// Suggests an alternative to a rejected change.
 fn way_out(plan: &plan::Plan, asked: &ChangeRequest) -> String {
     if !plan.blocked.iter().all(|blocked| blocked.wants_node) {
         return "steadfast cluster status   # start what is down, then ask again".to_owned();

@@ -1,9 +1,7 @@
-//! Everything that is not about a key: founding a cluster, looking at it, and probes.
+//! The control plane: bootstrap, cluster status, limits and health probes.
 //!
-//! Whatever looks is answered from what this node knows by itself, without a majority: that is
-//! when people look.
-//!
-//! The bounds that a client can meet at this node, as one value.
+//! Status is served from the node's local knowledge, without a quorum, because it is needed most
+//! when there is none.
 
 use std::time::Duration;
 
@@ -40,20 +38,18 @@ mod shards;
 pub(super) mod users;
 mod view;
 
-/// Says that the process runs and handles requests. It depends on nothing else: no restart would
-/// bring a majority back.
+/// Liveness probe. It checks nothing else, because a restart would not restore a quorum.
 pub(super) fn livez(_: &App) -> Handled {
     Ok(probed("/livez", text("alive\n")))
 }
 
-/// Says whether requests should be sent here.
+/// Readiness probe.
 pub(super) fn readyz(app: &App) -> Handled {
     let ready = app.node.unready().map_or_else(|| text("ready\n"), |why| response(&unready(why)));
     Ok(probed("/readyz", ready))
 }
 
-/// Answers a probe. Balancers take anything but success for a node that is down, so they are told what
-/// they may send.
+/// Answers a probe. Load balancers treat any error as down, so OPTIONS succeeds too.
 fn probed(path: &str, mut response: Response) -> Response {
     response.headers_mut().insert(ALLOW, routes::allowed(path));
     response
@@ -106,7 +102,7 @@ pub(super) fn shards(app: &App) -> Handled {
     Ok(json(StatusCode::OK, &view::of_shards(&app.node.status(), &app.node.shards())))
 }
 
-/// Shows the hash of the replica here, for whoever compares replicas.
+/// Returns the local replica's state hash, for comparing replicas.
 pub(super) fn hash<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         no_parameters(request.uri())?;
@@ -134,7 +130,7 @@ pub(super) fn init<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFutur
     Box::pin(found(&app.node, request))
 }
 
-/// Founds a cluster.
+/// Bootstraps a cluster.
 async fn found(node: &Node, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
@@ -176,13 +172,13 @@ fn no_parameters(uri: &Uri) -> Result<(), Box<Problem>> {
 
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let mut body = serde_json::to_vec(value).expect("the wire types have only strings and numbers");
-    // It may wait for its reader, and the room that it did not need with it.
+    // The buffer may wait for a slow reader, so release its spare capacity.
     body.shrink_to_fit();
     let headers = [("content-type", "application/json"), ("cache-control", "no-store")];
     (status, headers, Body::from(body)).into_response()
 }
 
-/// Returns the bounds, those that the node's settings move included.
+/// Returns the limits, including the configurable ones.
 fn limits_of(settings: &Settings, connections_max: u32) -> Limits {
     let segments_max = 2 * settings.segments_max as u64;
     Limits {

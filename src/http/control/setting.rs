@@ -1,4 +1,4 @@
-//! What requests have in common that change a setting of the cluster.
+//! Request parsing shared by the routes that change a cluster setting.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
@@ -14,7 +14,7 @@ use crate::http::{App, auth, body};
 /// Longest body.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// Checks the head of such a request, and returns its deadline.
+/// Validates the request head and returns the deadline.
 pub(super) fn begin(app: &App, uri: &Uri, headers: &HeaderMap) -> Result<Instant, Box<Problem>> {
     auth::check_origin(headers)?;
     let timeout = Query::parse(uri, &[Name::Timeout])?.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
@@ -22,7 +22,7 @@ pub(super) fn begin(app: &App, uri: &Uri, headers: &HeaderMap) -> Result<Instant
     Ok(Instant::now() + timeout)
 }
 
-/// Reads one that has a body of JSON, and returns that with its deadline.
+/// Reads a JSON body and returns it with the deadline.
 pub(super) async fn read<T: DeserializeOwned>(
     app: &App,
     request: Request,

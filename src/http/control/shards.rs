@@ -1,4 +1,4 @@
-//! What operators ask of one shard: lead it there, take a snapshot of it here.
+//! Operations on one shard: leadership transfer and snapshots.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const SNAPSHOT_TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;
 const TRANSFER_EXAMPLE: &str = "send {\"to\": 2} as application/json";
 const SNAPSHOT_EXAMPLE: &str = "send no body, or {} as application/json";
 
-/// Has a node lead a shard.
+/// Transfers a shard's leadership.
 pub(super) async fn transfer_leader(
     node: &Node,
     request: Request,
@@ -67,7 +67,7 @@ fn parse_transfer(bytes: &[u8]) -> Result<NodeId, Box<Problem>> {
     Ok(NodeId(asked.to))
 }
 
-/// Says why a shard is not led where it was to be.
+/// Explains a failed leadership transfer.
 fn transfer_error(error: &TransferError) -> Box<Problem> {
     let detail = error.to_string();
     match error {
@@ -113,7 +113,7 @@ fn of_refusal(why: &Refusal) -> (&'static str, &'static str) {
     }
 }
 
-/// Says why no snapshot is known to have been taken.
+/// Explains a failed or unconfirmed snapshot.
 fn snapshot_error(error: &SnapshotFailure) -> Box<Problem> {
     let detail = error.to_string();
     match error {

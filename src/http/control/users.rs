@@ -61,7 +61,7 @@ pub(in crate::http) fn set_user<'a>(
         let [name, _] = names(&request);
         let read = setting::read(app, request, USER_EXAMPLE).await.map_err(|mut problem| {
             if problem.code == "bad-json" {
-                // The parser's own words may quote the password.
+                // The parser's message may quote the password.
                 "it has up to three fields: a list roles, a text password, and enabled"
                     .clone_into(&mut problem.detail);
             }
@@ -170,7 +170,7 @@ fn grant(asked: &RoleRequest) -> Result<Grant, EditError> {
         let why = "an administrator may do everything: no prefix or rule would limit it";
         return Err(EditError::Invalid(why.to_owned()));
     }
-    // Rules that begin by taking away take away from all commands.
+    // Rules that start with a removal remove from all commands.
     if !asked.admin && grant.commands.first().is_none_or(|it| it.starts_with('-') && it != "-@all")
     {
         grant.commands.insert(0, "+@all".to_owned());

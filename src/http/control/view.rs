@@ -1,4 +1,4 @@
-//! What the node says of itself, as wire types.
+//! Converts the node's status to wire types.
 
 use steadfast_cli::api::{cluster as wire, routing};
 use steadfast_raft::node::api::{
@@ -9,7 +9,7 @@ use steadfast_raft::state::meta::NodePhase;
 use steadfast_raft::transport::exchange::ReplicaFacts;
 use steadfast_raft::types::{LogPosition, NodeId, Role};
 
-/// Returns what a node knows.
+/// Converts a node's status.
 pub(super) fn of_status(
     status: &Status,
     unready: Option<String>,
@@ -66,7 +66,7 @@ pub(super) fn of_routing(known: &Routing) -> routing::Routing {
     }
 }
 
-/// Returns what came of founding a cluster.
+/// Converts a bootstrap result.
 pub(super) fn of_init(answer: &InitAnswer) -> wire::InitAnswer {
     wire::InitAnswer { cluster: answer.cluster.to_string(), founded: answer.founded }
 }
@@ -259,7 +259,7 @@ mod tests {
         }
     }
 
-    /// What n2 says of itself.
+    /// n2's own status.
     fn told() -> NodeFacts {
         let leader = leader();
         let follower = ReplicaFacts { role: Role::Follower, leads: false, ..leader.clone() };
@@ -329,7 +329,7 @@ mod tests {
             }],
         });
         assert_eq!(json.expect("JSON"), expected);
-        // Others may lead by now what a node led that has been silent since.
+        // A silent node's shards may have other leaders by now.
         let silent = NodeFacts { told_ms_ago: Some(60_000), ..told.clone() };
         let unreachable = Some(Unreachable { for_ms: 5, why: "connection refused".to_owned() });
         let dead = NodeStatus { unreachable, ..status.nodes[0].clone() };

@@ -1,7 +1,7 @@
-//! `POST /v1/publish` and `GET /v1/subscribe`: the channels that Redis clients have, too.
+//! `POST /v1/publish` and `GET /v1/subscribe`: Pub/Sub, on the same channels as Redis clients.
 //!
-//! Subscribers share the bytes of a message, and each encodes it a chunk at a time: a thousand of them do not make a
-//! thousand copies of a large one.
+//! Subscribers share a message's bytes and encode it one chunk at a time, so a large message is not
+//! copied per subscriber.
 
 use std::sync::Arc;
 
@@ -135,8 +135,8 @@ impl Subscription {
         self.framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
     }
 
-    /// Takes the next message, and writes its event up to the opening quote of the payload. No message reaches the
-    /// client another way.
+    /// Takes the next message and writes its event up to the payload's opening quote. All messages
+    /// pass through here.
     fn begin_message(&mut self, out: &mut Vec<u8>) -> Option<Payload> {
         let rights = self.node.rights().ok()?;
         let Delivery { message, pattern } = loop {

@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! 1. The next chunk is made when the connection has room for it, so a client that does not read holds one chunk
-//!    besides the connection's buffer until the write timeout closes it.
+//! 1. The next chunk is produced only when the connection can take it, so a client that stops
+//!    reading holds one chunk plus the connection's buffer until the write timeout closes it.
 //! 2. A stream that the node ends has a last event that says why.
 
 use std::convert::Infallible;
@@ -120,7 +120,7 @@ impl EventStream {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        // Or nginx holds events back until its buffer is full.
+        // Otherwise nginx buffers the events.
         headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
         response
     }

@@ -1,7 +1,7 @@
-//! Answers about a key, as responses.
+//! Renders the results of key operations as responses.
 //!
-//! This is the hot path: names and constant values are preformatted, numbers share a piece of memory,
-//! and a value is handed on without a copy.
+//! This is the hot path: header names and constant values are preformatted, numbers share one
+//! allocation, and values are not copied.
 
 use std::fmt::{Display, Write};
 
@@ -52,7 +52,7 @@ const HEADERS_MAX: usize = 21;
 /// Bytes of the numbers in an answer's headers, but for improbable ones.
 const NUMBERS_BYTES: usize = 96;
 
-/// Makes the numbers of an answer's headers. Each would take two pieces of memory of its own.
+/// Formats a response's numeric headers in one buffer, instead of two allocations each.
 struct Numbers(BytesMut);
 
 impl Numbers {
@@ -93,22 +93,22 @@ pub(super) fn read(answer: ReadAnswer, versions: &Versions) -> Response {
     let headers = response.headers_mut();
     version(headers, revision, expires_in);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-    // A value is anybody's bytes: no browser may take it for a page of this site.
+    // Values are untrusted: a browser must not render one as a page of this site.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let sandbox = HeaderValue::from_static("sandbox; default-src 'none'");
     headers.insert(CONTENT_SECURITY_POLICY, sandbox);
     response
 }
 
-/// Renders the answer to a read that waited. Nobody may keep it: a browser would put its version into the next
-/// such request by itself, which then waits for another one.
+/// Renders a long-poll response. It must not be cached: a browser would revalidate with its
+/// version, and so wait for the next change.
 pub(super) fn waited(answer: ReadAnswer, versions: &Versions) -> Response {
     let mut response = read(answer, versions);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-/// Renders the answer to one who can fetch the value.
+/// Renders the response to an `on_miss=lease` read.
 pub(super) fn fetched(answer: Fetched, versions: &Versions) -> Response {
     let Fetched { read, lease, stale } = answer;
     let mut response = waited(read, versions);
@@ -124,7 +124,7 @@ pub(super) fn fetched(answer: Fetched, versions: &Versions) -> Response {
     response
 }
 
-/// Renders the answer to a write. `ends_in_ms` is when a number ends that is at its bound.
+/// Renders the response to a write. `ends_in_ms` is the TTL of a counter that hit its bound.
 pub(super) fn written(answer: &WriteAnswer, ends_in_ms: Option<u64>) -> Response {
     let facts = &answer.facts;
     let respond = |status| respond(status, Body::empty(), facts, Guarantee::Linearizable);
@@ -191,7 +191,7 @@ fn counted(facts: &Facts, answer: &IncrAnswer) -> Response {
     response
 }
 
-/// Renders something larger than a value.
+/// Renders a JSON response.
 fn json(answer: &impl Serialize, facts: &Facts) -> Response {
     let body = serde_json::to_vec(answer).expect("it has only strings, numbers and flags");
     let mut response = respond(StatusCode::OK, Body::from(body), facts, Guarantee::Linearizable);
@@ -206,7 +206,7 @@ fn with_facts(problem: &Problem, facts: &Facts) -> Response {
     response
 }
 
-/// Says why no operation of a transaction was carried out.
+/// Explains an aborted transaction.
 fn aborted_because(aborted: Aborted, ends_in_ms: Option<u64>) -> Box<Problem> {
     let Aborted { succeeded, step, why } = aborted;
     let list = if succeeded { "then" } else { "else" };
@@ -226,7 +226,7 @@ fn aborted_because(aborted: Aborted, ends_in_ms: Option<u64>) -> Box<Problem> {
     }
 }
 
-/// Says why there is no sum, and when there may be one.
+/// Explains a failed increment, and when to retry.
 pub(in crate::http) fn uncounted_because(
     uncounted: Uncounted,
     ends_in_ms: Option<u64>,
@@ -252,7 +252,7 @@ pub(in crate::http) fn uncounted_because(
     Box::new(Problem { expires_in_ms: ends_in_ms, ..*refused })
 }
 
-/// Renders that there is no such key. That is an answer too, so it says where it comes from.
+/// Renders a 404, with the same metadata headers as a hit.
 fn not_found(facts: &Facts, guarantee: Guarantee) -> Response {
     let mut response = problem::response(&problem::refused(
         404,
@@ -265,7 +265,7 @@ fn not_found(facts: &Facts, guarantee: Guarantee) -> Response {
     response
 }
 
-/// Renders where a request should go: its client goes there itself.
+/// Renders a redirect to the leader.
 pub(super) fn elsewhere(elsewhere: &Elsewhere, route: Route, asked: &Uri) -> Response {
     let Elsewhere { shard, node, leads, ref http } = *elsewhere;
     let location = (route == Route::Redirect).then(|| {
@@ -281,7 +281,7 @@ pub(super) fn elsewhere(elsewhere: &Elsewhere, route: Route, asked: &Uri) -> Res
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
             response
         }
-        // A leader with an address that no header can carry is told of as well as can be.
+        // Best effort if the leader's address is not a valid header value.
         Some(Err(_)) | None => problem::response(&problem::not_led_here(elsewhere)),
     };
     let headers = response.headers_mut();
@@ -319,12 +319,12 @@ fn respond(status: StatusCode, body: Body, facts: &Facts, guarantee: Guarantee) 
     let headers = response.headers_mut();
     headers.reserve(HEADERS_MAX);
     facts_into(headers, facts, guarantee);
-    // A cache may keep an answer, but never give it away without asking.
+    // Caches may store a response but must revalidate it.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
 }
 
-/// Says where an answer comes from.
+/// Adds the response's metadata headers.
 fn facts_into(headers: &mut HeaderMap, facts: &Facts, guarantee: Guarantee) {
     let Facts { shard, node, leader, term, applied, log_time, map_epoch } = *facts;
     let mut numbers = Numbers::new();
@@ -349,7 +349,7 @@ fn facts_into(headers: &mut HeaderMap, facts: &Facts, guarantee: Guarantee) {
     headers.insert(CONSISTENCY, HeaderValue::from_static(promised));
 }
 
-/// Says which version a key has.
+/// Adds the key's version headers.
 fn version(headers: &mut HeaderMap, revision: Revision, expires_in: Option<TtlMs>) {
     let mut numbers = Numbers::new();
     headers.insert(ETAG, numbers.value(format_args!("\"{revision}\"")));
@@ -414,7 +414,7 @@ mod tests {
         "steadfast-term: 5.2",
     ];
 
-    /// Checks that a response says where it comes from, and beside that only `more`.
+    /// Checks that a response has the metadata headers and otherwise only `more`.
     #[track_caller]
     fn check(response: &Response, status: u16, more: &[&str]) {
         let mut expected: Vec<&str> = FACTS.iter().chain(more).copied().collect();
@@ -431,7 +431,7 @@ mod tests {
         serde_json::from_slice(&body(response).await).expect("a problem")
     }
 
-    /// What a client says that has these versions.
+    /// Conditions of a client that has these versions.
     fn knows(tags: Tags) -> Versions {
         Versions { known: Some(tags), wanted: None }
     }
@@ -635,7 +635,7 @@ mod tests {
         }
     }
 
-    /// Whoever reads a collection as a value is told what reads it.
+    /// Reading a collection as a value names the right command.
     #[tokio::test]
     async fn a_collection_is_no_value() {
         let held = Held::Collection(Kind::SortedSet);

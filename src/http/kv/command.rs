@@ -1,4 +1,4 @@
-//! `POST /v1/command`: any operation on data, in the words of its command.
+//! `POST /v1/command`: any data operation, as a Redis-style command.
 
 use std::time::Duration;
 
@@ -20,24 +20,24 @@ use super::{body, request};
 use crate::http::auth;
 use crate::http::query::{Name, Query};
 
-/// Longest body. What it holds may be smaller: text has escapes, and base64 is a third longer.
+/// Maximum body size, with room for JSON escapes and base64.
 pub(super) const BODY_BYTES_MAX: usize = 8 << 20;
 
 const EXAMPLE: &str = "send [\"EXPIRE\", \"session/7\", 1800] as application/json";
 
-/// How a request is to be carried out.
+/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parameters {
-    /// What the answer of an operation that only reads must promise.
+    /// The consistency of a read-only command.
     pub(super) consistency: Consistency,
-    /// How long it may take.
+    /// The timeout.
     pub(super) timeout: Duration,
-    /// What to do with it where another node leads.
+    /// Whether to forward or redirect if another node leads.
     pub(super) route: Route,
 }
 
 impl Parameters {
-    /// Reads a request, but for its body.
+    /// Parses the request head.
     pub(super) fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Box<Problem>> {
         auth::check_origin(headers)?;
         body::check_json(headers, EXAMPLE)?;
@@ -62,7 +62,7 @@ pub(super) fn parse(node: &Node, bytes: &[u8]) -> Result<Call, Box<Problem>> {
         return Err(refuse("a command is its name and its words: texts and numbers".to_owned()));
     };
     let rest = words.split_off(1);
-    // As it was sent: parsing makes another command of some.
+    // Check the name as sent: parsing rewrites some commands into others.
     if let Some((number, _)) = Operation::named(&words[0]) {
         node.permit(|rights| rights.check(&Permission::of(number), []))
             .map_err(|denied| forbidden(denied.to_string()))?;
@@ -70,7 +70,7 @@ pub(super) fn parse(node: &Node, bytes: &[u8]) -> Result<Call, Box<Problem>> {
     node.parse(&words[0], rest).map_err(|Failure(why)| refuse(why.into_owned()))
 }
 
-/// Returns the bytes of a word. Any number is one, as it was written: `1.5` as well as `"1.5"`.
+/// Returns an argument's bytes. Numbers are taken as written: `1.5` equals `"1.5"`.
 fn bytes_of(word: &Value) -> Option<Bytes> {
     if let Value::Number(number) = word {
         return Some(number.to_string().into());
@@ -78,7 +78,7 @@ fn bytes_of(word: &Value) -> Option<Bytes> {
     Word::deserialize(word).ok()?.to_bytes().map(Bytes::from)
 }
 
-/// Returns an answer in a form that fits JSON, or why the operation was not carried out.
+/// Returns an answer in a form that fits JSON, or why the operation was not executed.
 pub(super) fn word(output: &Output) -> Result<Word, Box<Problem>> {
     Ok(match output {
         Output::Nil => Word::Nil,
@@ -116,7 +116,7 @@ pub(super) fn word(output: &Output) -> Result<Word, Box<Problem>> {
 mod tests {
     use super::*;
 
-    /// Who reads `unknown` must look before asking again.
+    /// `unknown` tells the client to read before retrying.
     #[test]
     fn only_errors_that_scripts_return_leave_doubt() {
         let outcome = |output| word(&output).expect_err("it is an error").outcome;

@@ -1,8 +1,8 @@
 //! `If-Match` and `If-None-Match`.
 //!
-//! A write takes one condition that it understands, or none: to ignore one would be to write without it.
-//! A read goes by RFC 9110, section 13.1, as caches do: they send lists, weak tags, and tags that they
-//! got elsewhere, which match nothing here.
+//! A write rejects a condition it does not understand, because ignoring it would write
+//! unconditionally. A read follows RFC 9110, section 13.1, because caches send lists, weak tags and
+//! foreign tags, which match nothing here.
 
 use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderValue};
@@ -12,7 +12,7 @@ use steadfast_raft::types::Revision;
 
 use crate::http::problem::refused;
 
-/// What such a header of a write names.
+/// The ETag in a write's condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tag {
     /// `*`: any version.
@@ -21,21 +21,21 @@ enum Tag {
     Is(Revision),
 }
 
-/// What such a header of a read names.
+/// The ETags in a read's condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Tags {
     /// `*`: any version.
     Any,
-    /// These, of all that were sent.
+    /// Those of the listed tags that are ours.
     Of(Vec<Revision>),
 }
 
-/// What a read says of the versions that its client has.
+/// The conditions of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Versions {
-    /// It is of use for one of these alone (`If-Match`).
+    /// `If-Match`.
     pub(super) wanted: Option<Tags>,
-    /// Of these it needs no value (`If-None-Match`).
+    /// `If-None-Match`.
     pub(super) known: Option<Tags>,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn of_delete(headers: &HeaderMap) -> Result<Condition, Box<Problem>> 
     Ok(tag(headers, &IF_MATCH)?.map_or(Condition::Always, Tag::present))
 }
 
-/// Returns the versions that a read names. `If-None-Match: ""` is how curl says that it has none yet.
+/// Returns a read's conditions. curl sends `If-None-Match: ""` when it has no ETag yet.
 pub(super) fn of_read(headers: &HeaderMap) -> Result<Versions, Box<Problem>> {
     let has_none = headers.get_all(IF_NONE_MATCH).iter().all(|tag| tag == "\"\"");
     Ok(Versions {
@@ -142,7 +142,7 @@ fn parse(value: &HeaderValue) -> Option<Tag> {
     }
 }
 
-/// Reads what an ETag of ours has between its quotes: `07` names no version.
+/// Parses the text between an ETag's quotes. It must be canonical: `07` matches nothing.
 fn revision(digits: &[u8]) -> Option<Revision> {
     let canonical = digits == b"0" || !digits.starts_with(b"0");
     if !canonical || !digits.iter().all(u8::is_ascii_digit) {
@@ -161,7 +161,7 @@ impl Tag {
 }
 
 impl Tags {
-    /// Returns whether the key, which has this revision, is what they name.
+    /// Returns whether the tags match this revision.
     pub(super) fn name(&self, revision: Revision) -> bool {
         match self {
             Self::Any => true,

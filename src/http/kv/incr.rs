@@ -1,4 +1,4 @@
-//! `POST /v1/incr/{key}`: a request to count, typed.
+//! Parses `POST /v1/incr/{key}`.
 
 use std::time::Duration;
 
@@ -24,19 +24,19 @@ pub(super) const BODY_BYTES_MAX: usize = 1 << 10;
 
 const EXAMPLE: &str = "send {\"by\": 5} as application/json, or no body to add 1";
 
-/// What a client asks for, but for the body.
+/// The request parameters, without the body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parameters {
     key: Key,
     condition: Condition,
-    /// How long it may take.
+    /// The timeout.
     pub(super) timeout: Duration,
-    /// What to do with it where another node leads.
+    /// Whether to forward or redirect if another node leads.
     pub(super) route: Route,
 }
 
 impl Parameters {
-    /// Reads a request, but for its body.
+    /// Parses the request head.
     pub(super) fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Box<Problem>> {
         auth::check_origin(headers)?;
         let route = request::route(headers)?;
@@ -89,10 +89,9 @@ pub(in crate::http) fn increment(key: Key, asked: &IncrRequest) -> Result<Increm
     Ok(Increment { key, by: by.0, initial: initial.0, min, max, life })
 }
 
-/// Writes. Where a number is at its bound and has a time to live, returns when that ends, too, for then it
-/// begins anew.
+/// Executes a write. If a counter hit its bound, also returns its TTL, after which it resets.
 ///
-/// A read of its own tells, since nodes of earlier releases say nothing of it to each other.
+/// That takes a separate read, because older releases do not forward the TTL.
 pub(in crate::http) async fn write(
     node: &Node,
     command: Command,
@@ -102,7 +101,7 @@ pub(in crate::http) async fn write(
     let written = node.write(command, deadline).await?;
     let key = bounded.as_ref().and_then(|command| key_at_bound(command, &written.result));
     let Some(key) = key.cloned() else { return Ok((written, None)) };
-    // Without it the answer is still right.
+    // The response is correct without it.
     let read = Box::pin(node.get(key, Consistency::Lease, deadline)).await.ok();
     let ends_in = read.and_then(|read| read.found?.expires_in);
     Ok((written, ends_in.map(|ttl| ttl.0)))

@@ -1,16 +1,18 @@
-//! `GET /v1/kv/{key}?on_miss=lease`: of all who miss a key one is asked to fetch its value, and the others wait for that.
+//! `GET /v1/kv/{key}?on_miss=lease`: stampede protection. One client that misses a key gets a lease
+//! to fetch the value; the others wait for it.
 //!
 //! ```text
-//!   value, fresh                 -> the value
-//!   none, and nobody fetches it  -> a lease: the version that a PUT must name in If-Match
-//!   none, but somebody does      wait for the value, or for the end of his lease
-//!   value, stale                 -> the value and a lease, for one at this node; for others the value, if it may be so old
-//!                                   while it is renewed, else they wait
+//!   fresh value          -> the value
+//!   missing, no lease    -> a lease: the version that a PUT must name in If-Match
+//!   missing, leased      -> wait for the value, or for the lease to expire
+//!   stale value          -> the value and a lease for one client of this node; others get the
+//!                           value within stale-while-revalidate, or else wait
 //! ```
 //!
-//! The lease on a missing key is part of the shard's state, so there is one in the cluster, and a DELETE ends it: what was
-//! fetched before that is refused. A stale value has a version already, which serves as well; who renews it is for each
-//! node to say, for hot keys would be written all the time otherwise.
+//! The lease on a missing key is replicated state, so it is unique in the cluster, and a DELETE
+//! revokes it: a value fetched earlier is rejected. For a stale value its version serves as the
+//! lease, and each node picks its own refresher, because hot keys would otherwise cause constant
+//! writes.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -27,35 +29,35 @@ use tokio::time::{Instant, sleep_until};
 use super::wait::{Place, Wait};
 use crate::http::Draining;
 
-/// Who renews stale values for clients of this node: which version of a key, and until when.
+/// Refresh leases granted by this node for stale values: the key's version and the deadline.
 static RENEWED: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
 
-/// What a client asks for that can fetch a value.
+/// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fetch {
-    /// The key, and how long to wait for somebody else.
+    /// The key, and how long to wait for another client's fetch.
     pub(super) wait: Wait,
-    /// How long all else may take.
+    /// The lease duration and staleness limits.
     pub(super) times: Times,
 }
 
-/// How long a client may take to fetch a value, and what else will do.
+/// The lease duration and staleness limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Times {
     /// How long the client may take.
     pub(super) lease: Duration,
     /// How old a value may be while somebody renews it.
     pub(super) stale_while_revalidate: Duration,
-    /// How old it may be if nobody can.
+    /// How old it may be if refreshing fails.
     pub(super) stale_if_error: Duration,
 }
 
-/// What a client is told.
+/// The result of such a read.
 #[derive(Debug)]
 pub(super) struct Fetched {
-    /// What there is.
+    /// The current value, if any.
     pub(super) read: ReadAnswer,
-    /// Whether the client is to fetch the value, and by which version it may store it.
+    /// The version to store with, if this client is to fetch the value.
     pub(super) lease: Option<Revision>,
     /// For how long the value has been stale, if it is.
     pub(super) stale: Option<Duration>,
@@ -64,14 +66,14 @@ pub(super) struct Fetched {
 /// What comes of asking for a lease.
 enum Asked {
     Granted(Revision),
-    /// Another has it for so long.
+    /// Another client holds the lease for this long.
     Taken(Duration),
     /// The key is there.
     Found,
 }
 
 impl Times {
-    /// Returns for how long a value has been stale. The last part of its life is what it lives beyond its time.
+    /// Returns how long a value has been stale. The last part of its TTL is its stale period.
     fn stale(&self, found: &Found) -> Option<Duration> {
         let TtlMs(left_ms) = found.expires_in?;
         let longest = self.stale_while_revalidate.max(self.stale_if_error);
@@ -98,7 +100,7 @@ impl Fetch {
     }
 }
 
-/// Reads a key, or says who is to fetch its value. Where the request is not to be forwarded, says where to ask.
+/// Reads a key or grants a lease to fetch it. If forwarding is disabled, may return a redirect.
 pub(super) async fn read(
     node: &Node,
     fetch: &Fetch,
@@ -120,7 +122,7 @@ pub(super) async fn read(
                 return Ok(Ok(Fetched { read, lease, stale }));
             }
         }
-        // Whoever is in line first and looks then misses nothing.
+        // Join the wait queue before reading, so that no change is missed.
         let Some(place) = &place else {
             match Place::of(node, key)? {
                 Ok(new) => place = Some(new),
@@ -142,7 +144,7 @@ pub(super) async fn read(
         }
         tokio::select! {
             biased;
-            // A node that is about to stop answers what it knows, so that its clients go on elsewhere.
+            // A stopping node responds at once, so that its clients move elsewhere.
             () = draining.begun() => until = Instant::now(),
             // Written, or deleted: then there may be no lease any more.
             () = place.woken() => taken_until = None,
@@ -203,7 +205,7 @@ mod tests {
         write(node, Command::Put { key, value, ttl: Some(TtlMs(ttl_s * 1_000)), condition }).await
     }
 
-    /// Asks for a key whose values will do for the last so many seconds of their lives.
+    /// Requests a key with this stale period, in seconds.
     async fn ask(node: &Node, name: &'static str, [revalidate_s, error_s]: [u64; 2]) -> Fetched {
         let (versions, longest, timeout) = (Versions::default(), 10 * SECOND, 10 * SECOND);
         let [stale_while_revalidate, stale_if_error] =
@@ -265,7 +267,7 @@ mod tests {
             assert!(first.read.found.is_some() && Some(9 * SECOND) < first.stale);
             let second = ask(&node, "old", [20, 0]).await;
             assert!(second.lease.is_none() && Some(9 * SECOND) < second.stale);
-            // Who takes it only if nothing newer comes waits for that.
+            // A client that accepts it only on error waits for the refresh.
             let renew = async {
                 sleep(SECOND).await;
                 put(&node, "old", 60, Condition::RevisionIs(lease)).await

@@ -1,4 +1,4 @@
-//! `/v1/kv/{key}` and `/v1/kv?key64=`: one key, one value. `/v1/incr/{key}`: one that is counted.
+//! Single-key routes: `/v1/kv/{key}`, `/v1/kv?key64=` and `/v1/incr/{key}`; also transactions and commands.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
@@ -55,12 +55,12 @@ pub(super) fn add<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture
     Box::pin(count(&app.node, request))
 }
 
-/// Carries out a transaction.
+/// Executes a transaction.
 pub(super) fn transact<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(run_transaction(&app.node, request))
 }
 
-/// Carries out a command.
+/// Executes a command.
 pub(super) fn command<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(run_command(&app.node, request))
 }
@@ -92,7 +92,7 @@ async fn carry_out(
             };
         }
         Operation::Fetch(fetch) => {
-            // Others would wait for a value from one who cannot store it.
+            // Others would wait for a value from a client that cannot store it.
             let may_store =
                 node.permit(|it| it.check(&Permission::SET, [fetch.wait.key.as_bytes()]));
             may_store.map_err(|denied| problem::forbidden(denied.to_string()))?;
@@ -158,7 +158,7 @@ async fn write(node: &Node, command: Command, deadline: Instant, uri: &Uri) -> H
     }
 }
 
-/// Says why a request has no answer, or where it should go.
+/// Turns a failed request into a problem or a redirect.
 fn unanswered(error: &RequestError, wanted: Wanted, node: &Node, uri: &Uri) -> Handled {
     match error {
         RequestError::Elsewhere(elsewhere) => Ok(answer::elsewhere(elsewhere, node.route(), uri)),

@@ -1,10 +1,10 @@
-//! A request about a key, typed: all bad input stops here.
+//! Parses a single-key request. All validation happens here.
 //!
-//! The key in a request's target: everything after `/v1/kv/` (or the `/v1/incr/` of another route),
-//! decoded once, any bytes.
+//! The key is everything after `/v1/kv/` (or `/v1/incr/`), percent-decoded once, and may be any
+//! bytes.
 //!
-//! The path is read raw. A router would decode it, merge slashes or refuse what is no UTF-8, and
-//! then two keys would be one.
+//! The path is read raw: a router would decode it, merge slashes or reject invalid UTF-8, making
+//! distinct keys collide.
 
 use std::time::Duration;
 
@@ -38,17 +38,17 @@ const READ_PARAMETERS: [Name; 9] = [
     Name::Timeout,
     Name::Wait,
 ];
-/// How long one who misses a key may take to fetch it, and others wait for that, if the client does not say.
+/// The default lease duration and wait for `on_miss=lease`.
 const FETCH_DEFAULT: Duration = Duration::from_secs(10);
 
-/// What a client asks for.
+/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parameters {
     /// What to do.
     pub(super) operation: Operation,
-    /// How long it may take.
+    /// The timeout.
     pub(super) timeout: Duration,
-    /// What to do with it where another node leads.
+    /// Whether to forward or redirect if another node leads.
     pub(super) route: Route,
 }
 
@@ -66,22 +66,22 @@ pub(super) enum Operation {
     },
     /// Read it once it has changed, or is there.
     Wait(Wait),
-    /// Read it, or be told to fetch it.
+    /// Read it, or get a lease to fetch it.
     Fetch(Fetch),
     /// Store the body under it.
     Put {
         /// Which one.
         key: Key,
-        /// How long it lives.
+        /// The time to live.
         ttl: Option<TtlMs>,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
     /// Remove it.
     Delete {
         /// Which one.
         key: Key,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
 }
@@ -127,7 +127,7 @@ fn bad_wait(detail: String) -> Box<Problem> {
     refused(400, "bad-wait", "The wait cannot be used", detail, hint)
 }
 
-/// Reads what a client can do that misses the key. `None`: nothing.
+/// Parses the `on_miss` parameters. `None`: not requested.
 fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<Times>, Box<Problem>> {
     let of = |name: Name| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
@@ -169,7 +169,7 @@ fn bad_lease(detail: String) -> Box<Problem> {
     refused(400, "bad-lease", "The lease cannot be had", detail, hint)
 }
 
-/// Reads a request to store. Its body is still to be read; its length, where it says one, is checked.
+/// Parses a put and checks its declared length. The body is not read yet.
 pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
     let route = route(headers)?;
     auth::check_origin(headers)?;
@@ -183,7 +183,7 @@ pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Prob
     Ok(Parameters { operation: Operation::Put { key, ttl, condition }, timeout, route })
 }
 
-/// Refuses a part of a value, which would be taken for all of it (RFC 9110, section 14.5).
+/// Rejects a partial value, which would be stored as the whole (RFC 9110, section 14.5).
 fn check_whole(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let Some(range) = headers.get(CONTENT_RANGE) else { return Ok(()) };
     let detail = format!("Content-Range: {range:?} says that the body is a part of the value");
@@ -215,7 +215,7 @@ pub(super) fn query<'a>(
     Query::parse(uri, &[key64, known].concat())
 }
 
-/// Reads what a read asks for. Less is never given in its place (D6).
+/// Parses the consistency level, which is never silently weakened (D6).
 pub(in crate::http) fn consistency(query: &Query<'_>) -> Result<Consistency, Box<Problem>> {
     let max_staleness = query.get(Name::MaxStaleness);
     let min_revision = query.get(Name::MinRevision);
@@ -336,7 +336,7 @@ fn from_query(route: &str, query: &Query<'_>) -> Result<Bytes, Box<Problem>> {
     from_key64(text.as_bytes()).map(Bytes::from).ok_or_else(|| refuse("key64 is no base64url"))
 }
 
-/// Says which target to use for a key that proxies and browsers would rewrite.
+/// The error for a key that proxies and browsers would rewrite, with the target to use instead.
 fn needs_key64_problem(key: &[u8], route: &str, uri: &Uri) -> Box<Problem> {
     let rest = uri.query().map(|query| format!("&{query}")).unwrap_or_default();
     refused(
@@ -601,7 +601,7 @@ mod tests {
             assert_eq!(read(&[&format!("If-None-Match:{sent}")]), (known, None), "{sent}");
         }
         assert_eq!(read(&["If-None-Match:\"7\"", "If-None-Match:\"8\""]), (tags(&[7, 8]), None));
-        // Of no use is what may be only alike.
+        // Weak tags never satisfy `If-Match`.
         assert_eq!(read(&["If-Match:W/\"7\", \"8\""]), (None, tags(&[8])));
         for bad in ["7", "\"7", "\"7\" \"8\"", "w/\"7\"", "*, \"7\""] {
             refused_with(&["GET /v1/kv/a", &format!("If-None-Match:{bad}")], 400, "bad-condition");

@@ -1,4 +1,4 @@
-//! `POST /v1/txn`: several keys of one slot, all or nothing.
+//! `POST /v1/txn`: an atomic transaction on keys of one slot.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,25 +22,25 @@ use crate::http::auth;
 use crate::http::ops::{self, Typed, bad_condition};
 use crate::http::query::{Name, Query};
 
-/// Longest body. What it holds may be smaller: text has escapes, and base64 is a third longer.
+/// Maximum body size, with room for JSON escapes and base64.
 pub(super) const BODY_BYTES_MAX: usize = 8 << 20;
-/// Slots, and keys of each, that a refusal names.
+/// Maximum slots, and keys per slot, named in an error.
 const NAMED_MAX: usize = 8;
 
 const EXAMPLE: &str = "send {\"if\": [{\"key\": \"{a}1\", \"exists\": false}], \"then\": \
                        [{\"put\": {\"key\": \"{a}1\", \"value\": \"x\"}}]} as application/json";
 
-/// How a request is to be carried out.
+/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parameters {
-    /// How long it may take.
+    /// The timeout.
     pub(super) timeout: Duration,
-    /// What to do with it where another node leads.
+    /// Whether to forward or redirect if another node leads.
     pub(super) route: Route,
 }
 
 impl Parameters {
-    /// Reads a request, but for its body.
+    /// Parses the request head.
     pub(super) fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Box<Problem>> {
         auth::check_origin(headers)?;
         body::check_json(headers, EXAMPLE)?;
@@ -127,7 +127,7 @@ fn step(typed: Typed, list: &str, at: usize) -> Result<Step, Box<Problem>> {
     Err(bad_condition(detail, "put it into the transaction's \"if\""))
 }
 
-/// Refuses keys of several slots: they may be in several shards, which decide apart.
+/// Rejects cross-slot keys, which may be in different shards.
 fn check_slots(transaction: &Transaction) -> Result<(), Box<Problem>> {
     let mut slots: BTreeMap<Slot, Vec<&Key>> = BTreeMap::new();
     for key in transaction.keys() {
@@ -152,7 +152,7 @@ fn check_slots(transaction: &Transaction) -> Result<(), Box<Problem>> {
     Err(refused(422, code::CROSS_SLOT, "A transaction has the keys of one slot", detail, hint))
 }
 
-/// Returns what came of a transaction, fit for JSON.
+/// Returns the result of a transaction, fit for JSON.
 pub(super) fn answer(transacted: &Transacted, facts: &Facts) -> TxnAnswer {
     let revision = Exact(facts.applied.0);
     let left_ms =

@@ -1,10 +1,9 @@
-//! `GET /v1/kv/{key}?wait=30s`: the answer comes when there is such a key; with `If-None-Match`, when the
-//! key is no longer as its reader knows it.
+//! `GET /v1/kv/{key}?wait=30s`: long polling until the key exists or, with `If-None-Match`, until
+//! it changes.
 //!
-//! The request gets in the key's line at the replica here, and then reads linearizably: what that
-//! read does not show wakes it later. A wake is a hint, and each is followed by another such read. An
-//! expiry wakes nobody, but a read says when it is due. Where no replica here would hear of a change, it
-//! looks again and again.
+//! The request first joins the key's wait queue at the local replica and then reads linearizably,
+//! so it cannot miss a change. A wake-up is only a hint and is followed by another read. Expiry
+//! wakes nobody, but the read returns the deadline. Without a local replica the request polls.
 
 use std::time::Duration;
 
@@ -22,9 +21,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::condition::Versions;
 use crate::http::Draining;
 
-/// Time between two looks at a key that changes where this node has no replica.
+/// Polling interval when this node has no replica.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// Those that may wait so: as many as in the lines of keys.
+/// Limits polling requests to as many as the wait queues allow.
 static APART: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
 
 /// What a request waits for, and for how long.
@@ -32,7 +31,7 @@ static APART: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
 pub(super) struct Wait {
     /// The key.
     pub(super) key: Key,
-    /// What the client has. If it says nothing of that, it has no such key.
+    /// The client's versions. Without any it waits for the key to exist.
     pub(super) versions: Versions,
     /// How long to wait for something else.
     pub(super) longest: Duration,
@@ -51,17 +50,17 @@ impl Wait {
     }
 }
 
-/// What makes a request look again.
+/// What wakes a waiting request.
 pub(super) enum Place {
-    /// The key's line.
+    /// The key's wait queue at the local replica.
     Here(KeyWait),
-    /// Time alone.
+    /// A polling timer.
     Apart { _permit: SemaphorePermit<'static> },
 }
 
 impl Place {
-    /// Returns one for a key. Where no replica here would hear of it, and the request is not to be forwarded, says
-    /// where one would.
+    /// Registers for a key. Returns a redirect if there is no local replica and forwarding is
+    /// disabled.
     pub(super) fn of(node: &Node, key: &Key) -> Result<Result<Self, Elsewhere>, RequestError> {
         Ok(Ok(match node.wait_for(key)? {
             Waiting::Here(place) => Self::Here(place),
@@ -82,8 +81,8 @@ impl Place {
     }
 }
 
-/// Waits, and reads the key. Where no replica here would hear of it, and the request is not to be
-/// forwarded, says where one would.
+/// Waits, then reads the key. Returns a redirect if there is no local replica and forwarding is
+/// disabled.
 pub(super) async fn read(
     node: &Node,
     wait: &Wait,
@@ -105,7 +104,7 @@ pub(super) async fn read(
         let expires = expires_in.map(|TtlMs(ms)| Instant::now() + Duration::from_millis(ms));
         tokio::select! {
             biased;
-            // A node that is about to stop answers what it knows, so that its clients go on elsewhere.
+            // A stopping node responds at once, so that its clients move elsewhere.
             () = draining.begun() => until = Instant::now(),
             () = place.woken() => {}
             () = sleep_until(expires.map_or(until, |expires| expires.min(until))) => {}

@@ -1,4 +1,4 @@
-//! Every code, and what to do about it: what `docs/troubleshooting.md` and the OpenAPI document say.
+//! Every error code with its remedy: the source of `docs/troubleshooting.md` and the OpenAPI document.
 
 /// A code, as it is documented.
 #[derive(Clone, Copy, Debug)]
@@ -514,7 +514,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    /// Words of other meaning that look like codes.
+    /// Strings that look like codes but are not.
     const OTHERS: [&str; 9] = [
         "no-store",
         "no-cache",
@@ -527,7 +527,7 @@ mod tests {
         "steadfast-route",
     ];
 
-    /// Returns all that the server's code has, but for tests.
+    /// Collects the server's source text, without tests.
     fn sources(folder: &Path, found: &mut String) {
         for entry in fs::read_dir(folder).expect("it is there") {
             let path = entry.expect("a file").path();

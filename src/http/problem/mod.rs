@@ -1,7 +1,7 @@
-//! Everything that can go wrong, as `application/problem+json`.
+//! Error responses, as `application/problem+json`.
 //!
-//! Two tables say what a client is told of the node's own errors. They have no wildcard: a new
-//! error must find its status here before the program compiles.
+//! Two tables map the node's errors to statuses. They have no wildcard, so a new error does not
+//! compile until it has a status.
 //!
 //! | status | means                                                   |
 //! |--------|---------------------------------------------------------|
@@ -11,7 +11,7 @@
 //! | 504    | a write whose outcome is unknown                        |
 //! | 500    | a write whose outcome is unknown, and something is broken |
 //!
-//! A read changes nothing, so whatever stops it is a 503.
+//! A read changes nothing, so any failure of one is a 503.
 
 use axum::body::Body;
 use axum::http::header::{
@@ -36,7 +36,7 @@ const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 /// The code of a body that is encoded.
 pub(super) const ENCODED: &str = "encoded-body";
 
-/// What a client is told of one kind of error.
+/// The status, code and texts for one kind of error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Kind {
     status: u16,
@@ -45,12 +45,12 @@ struct Kind {
     hint: &'static str,
 }
 
-/// What a request wanted: the same error means less to a read.
+/// The kind of request: the same error is less serious for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// To look.
+    /// A read.
     Read,
-    /// To change something.
+    /// A write.
     Write,
 }
 
@@ -68,7 +68,7 @@ pub(super) fn response(problem: &Problem) -> Response {
     response
 }
 
-/// Returns a response whose body is a problem and more.
+/// Returns a problem response with extra fields.
 pub(super) fn extended(status: u16, body: &impl Serialize) -> Response {
     let body = serde_json::to_vec(body).expect("a problem has only strings and numbers");
     let mut response = Response::new(Body::from(body));
@@ -85,7 +85,7 @@ pub(super) fn extended(status: u16, body: &impl Serialize) -> Response {
     response
 }
 
-/// Refuses a request that cannot be carried out as it is.
+/// Rejects a request that cannot be executed as it is.
 pub(super) fn refused(
     status: u16,
     code: &str,
@@ -107,13 +107,13 @@ pub(super) fn refused(
     })
 }
 
-/// Says that the user may not do this.
+/// Reports that the user may not do this.
 pub(super) fn forbidden(detail: String) -> Box<Problem> {
     let Kind { status, code, title, hint } = FORBIDDEN;
     refused(status, code, title, detail, hint)
 }
 
-/// Says that a key that is read holds something else than a plain value.
+/// Reports that a key that is read holds something else than a plain value.
 pub(super) fn no_value() -> Box<Problem> {
     let hint =
         "`steadfast do TYPE KEY`, or POST /v1/command with [\"TYPE\", KEY], says what it holds";
@@ -137,7 +137,7 @@ pub(super) fn wrong_type(kind: api::Kind) -> Box<Problem> {
     Box::new(Problem { detail: format!("it holds {what}"), hint: Some(hint), ..*no_value() })
 }
 
-/// Says that nothing was done, and may be later.
+/// A retryable error: nothing was applied.
 pub(super) fn unavailable(code: &str, title: &str, detail: String, hint: &str) -> Box<Problem> {
     Box::new(Problem {
         code: code.to_owned(),
@@ -152,20 +152,20 @@ pub(super) fn unavailable(code: &str, title: &str, detail: String, hint: &str) -
     })
 }
 
-/// Says that this node belongs to no cluster.
+/// Reports that this node belongs to no cluster.
 pub(super) fn no_cluster() -> Box<Problem> {
     let refusal = Refusal::NoCluster;
     let Kind { code, title, hint, .. } = of_refusal(&refusal);
     unavailable(code, title, refusal.to_string(), hint)
 }
 
-/// Says that it may have been done, and that asking again does no harm.
+/// An unknown outcome that is safe to retry.
 pub(super) fn unfinished(code: &str, title: &str, detail: String, hint: &str) -> Box<Problem> {
     let outcome = Outcome::Unknown;
     Box::new(Problem { status: 504, outcome, ..*unavailable(code, title, detail, hint) })
 }
 
-/// Says that a handler panicked.
+/// Reports that a handler panicked.
 pub(super) fn internal(mutates: bool) -> Box<Problem> {
     Box::new(Problem {
         code: "internal".to_owned(),
@@ -180,12 +180,12 @@ pub(super) fn internal(mutates: bool) -> Box<Problem> {
     })
 }
 
-/// Says that the node should not be sent requests now.
+/// Reports that the node should not be sent requests now.
 pub(super) fn unready(why: String) -> Box<Problem> {
     Box::new(Problem { hint: None, ..*unavailable("not-ready", "This node is not ready", why, "") })
 }
 
-/// Says why a request about a key has no answer.
+/// Explains why a request about a key has no answer.
 pub(super) fn request_error(error: &RequestError, wanted: Wanted, status: &Status) -> Box<Problem> {
     let (kind, outcome) = match error {
         RequestError::NotApplied(Refusal::Forbidden { why }) => return forbidden(why.clone()),
@@ -214,7 +214,7 @@ pub(super) fn request_error(error: &RequestError, wanted: Wanted, status: &Statu
     })
 }
 
-/// Says that another node leads, to a client that goes there itself.
+/// Names the leader to a client that routes by itself.
 pub(super) fn not_led_here(elsewhere: &Elsewhere) -> Box<Problem> {
     let Elsewhere { node, leads, http, .. } = elsewhere;
     let hint = if *leads {
@@ -229,7 +229,7 @@ pub(super) fn not_led_here(elsewhere: &Elsewhere) -> Box<Problem> {
     })
 }
 
-/// Says why a cluster was not founded.
+/// Explains a failed bootstrap.
 pub(super) fn init_error(error: &InitError) -> Box<Problem> {
     let detail = error.to_string();
     match error {
@@ -249,7 +249,7 @@ pub(super) fn init_error(error: &InitError) -> Box<Problem> {
             "see that all listed nodes run, and that the list has their --advertise-peer, then send the \
              request again",
         ),
-        // Founding is the one change that may be asked for twice: it goes on where it stopped.
+        // Bootstrap is idempotent: a retry resumes where it stopped.
         InitError::Unavailable(_) => unfinished(
             "init-unfinished",
             "The cluster is not founded yet",
@@ -267,12 +267,12 @@ const FORBIDDEN: Kind = Kind {
     hint: "an administrator sees its rights by `steadfast user list` and `steadfast role list`",
 };
 
-/// What helps where the data has reached its bound.
+/// The hint for a full memory limit.
 const MEMORY_FULL_HINT: &str = "delete keys, raise memory_max and restart, or have keys evicted: `steadfast cluster eviction s3-fifo`. Reads go on, and changes that do not grow the data";
-/// What helps where one key would have too much of it.
+/// The hint for a key that would grow too large.
 const KEY_FULL_HINT: &str = "spread it over several keys, or take items away; where keys are evicted, one gets a quarter of memory_max at most. All else goes on";
 
-/// What a client is told of a request that was turned away.
+/// Maps a request that was not applied to its error.
 fn of_refusal(refusal: &Refusal) -> Kind {
     let kind = |status, code, title, hint| Kind { status, code, title, hint };
     match refusal {
@@ -344,7 +344,7 @@ fn of_refusal(refusal: &Refusal) -> Kind {
     }
 }
 
-/// What a client is told of a write over a limit of a namespace.
+/// Maps an exceeded namespace limit to its error.
 fn of_limit(limit: Limit) -> Kind {
     match limit {
         Limit::Quota => Kind {
@@ -362,7 +362,7 @@ fn of_limit(limit: Limit) -> Kind {
     }
 }
 
-/// What a client is told of a write whose fate nobody knows.
+/// Maps an unknown outcome to its error.
 fn of_unknown(outcome: &UnknownOutcome) -> Kind {
     let unknown = Kind {
         status: 504,

@@ -1,9 +1,9 @@
-//! Routes: who answers a request, and what the interface's description says of it.
+//! Routing: finds a request's handler, and describes each route for OpenAPI.
 //!
 //! ```text
-//!   method, path  -->  Route  -->  handler    request -> answer or problem
-//!                        |         label      what it is counted under
-//!                        |         need       who may ask
+//!   method, path  -->  Route  -->  handler    request -> response or problem
+//!                        |         label      its metric label
+//!                        |         need       the required permission
 //!                        +------>  the rest   /openapi.json, docs/openapi.json
 //! ```
 
@@ -27,15 +27,15 @@ mod table;
 use table::GET;
 pub(super) use table::ROUTES;
 
-/// What comes of a request.
+/// A handler's result.
 pub(super) type Handled = Result<Response, Box<Problem>>;
 
-/// Who answers a request.
+/// A route's handler.
 #[derive(Clone, Copy)]
 enum Handler {
-    /// Shows what the node knows by itself. It takes no parameters.
+    /// Returns node-local state. It takes no parameters.
     View(fn(&App) -> Handled),
-    /// Does all else.
+    /// Any other handler.
     Call(for<'a> fn(&'a App, &'a Asker, Request) -> BoxFuture<'a, Handled>),
 }
 
@@ -67,9 +67,9 @@ pub(super) struct Route {
     /// `{key}` is all that is left of a path, `{id}` one part of it.
     pub(super) path: &'static str,
     handler: Handler,
-    /// What its requests are counted under, see [`Route::label`].
+    /// Its metric label, see [`Route::label`].
     label: &'static str,
-    /// What it asks of its caller. A route that reads or writes as its body says has the higher need here.
+    /// The required permission. A route that may read or write has the higher one here.
     pub(super) need: Need,
     pub(super) name: &'static str,
     pub(super) summary: &'static str,
@@ -84,12 +84,12 @@ pub(super) struct Route {
 /// Finds the route of a request.
 pub(super) fn find(method: &Method, uri: &Uri) -> Option<&'static Route> {
     let route = at(uri.path()).find(|route| route.takes(method))?;
-    // A key that no path carries is read where keys are listed.
+    // A key that cannot be in a path is read at the list route.
     Some(if route.name == "list" && query::has(uri, "key64") { &GET } else { route })
 }
 
-/// Returns what a request is counted under: few words, whatever clients send. One that waits takes as long
-/// as its client wants, which says nothing of how long reads take.
+/// Returns the low-cardinality metric label. Long polls get their own, so they do not distort read
+/// latency.
 pub(super) fn label(route: Option<&Route>, uri: &Uri) -> &'static str {
     match route.or_else(|| at(uri.path()).next()).map_or("none", |route| route.label) {
         "kv" if query::has(uri, "wait") || query::has(uri, "on_miss") => "wait",
@@ -97,7 +97,7 @@ pub(super) fn label(route: Option<&Route>, uri: &Uri) -> &'static str {
     }
 }
 
-/// Says that no route takes a request, and what can be asked instead.
+/// The error for an unmatched request, with alternatives.
 pub(super) fn refusal(method: &Method, uri: &Uri) -> Response {
     let path = uri.path();
     let does: Vec<_> = at(path)
@@ -144,13 +144,13 @@ fn fits(form: &str, path: &str) -> bool {
 }
 
 impl Route {
-    /// Whether it is answered without a login: whoever starts and stops processes looks there, and learns nothing else.
+    /// Whether it needs no login: supervisors probe these routes, which reveal nothing else.
     pub(super) fn is_open(&self) -> bool {
         self.need == Need::Nothing
     }
 
-    /// Whether requests of this method are answered here. What can be read can be asked for without its body;
-    /// and balancers send OPTIONS to see whether a node lives.
+    /// Whether the route accepts this method. GET implies HEAD, and load balancers probe with
+    /// OPTIONS.
     fn takes(&self, method: &Method) -> bool {
         self.method == method.as_str()
             || self.method == "GET"
@@ -161,7 +161,7 @@ impl Route {
     pub(super) async fn answer(&self, app: &App, asker: &Asker, request: Request) -> Handled {
         match self.handler {
             Handler::View(show) => {
-                // Balancers add to probes what they like.
+                // Load balancers add arbitrary parameters to probes.
                 if !self.is_open() {
                     Query::parse(request.uri(), &[])?;
                 }

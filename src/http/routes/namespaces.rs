@@ -1,4 +1,4 @@
-//! The rows of the table that are about namespaces.
+//! The namespace rows of the route table.
 
 use schemars::SchemaGenerator;
 use steadfast_cli::api::namespace::{NamespaceRequest, NamespacesView};

@@ -1,4 +1,4 @@
-//! The one table of routes.
+//! The route table.
 
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
@@ -106,7 +106,7 @@ const fn view(
     }
 }
 
-/// Changes who belongs to the cluster.
+/// A membership change.
 const fn change(
     method: &'static str,
     path: &'static str,
@@ -140,7 +140,7 @@ const fn change(
     }
 }
 
-/// The same of all nodes.
+/// A cluster-wide membership change.
 const fn change_all(
     path: &'static str,
     name: &'static str,
@@ -157,7 +157,7 @@ const fn change_all(
 const USERS: &[(u16, &str, Answer)] =
     &[(200, "Users and roles.", Answer::Json(SchemaGenerator::subschema_for::<UsersView>))];
 
-/// Changes who may do what.
+/// A change of users or roles.
 const fn access(
     method: &'static str,
     path: &'static str,
@@ -192,7 +192,7 @@ const READ: &[&str] = &[
 pub(super) const GET: Route =
     key("GET", "get", "Reads a key.", READ, Body::None, Handler::Call(kv::get));
 
-/// Counting, at a path that carries the key.
+/// An increment with the key in the path.
 const INCREMENT: Route = Route {
     method: "POST",
     path: "/v1/incr/{key}",

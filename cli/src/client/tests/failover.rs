@@ -1,16 +1,16 @@
-//! Nodes that do not answer cost a moment, and never a write that is sent twice.
+//! Unresponsive nodes delay a call briefly and never cause a write to be sent twice.
 
 use tokio::net::TcpSocket;
 
 use super::*;
 
-/// A node whose process stands still: its system takes connections and small requests all the same.
+/// A frozen node: its kernel still accepts connections and small requests.
 async fn frozen() -> (String, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     (format!("http://{}", listener.local_addr().expect("bound")), listener)
 }
 
-/// A node whose address does not even answer who connects: its system drops that beyond a bound.
+/// A node that drops connection attempts, because its backlog is full.
 async fn unanswered() -> (String, TcpListener, TcpStream) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
@@ -20,7 +20,7 @@ async fn unanswered() -> (String, TcpListener, TcpStream) {
     (format!("http://{address}"), listener, first)
 }
 
-/// Returns a client that takes a moment of silence for silence.
+/// Returns a client with the normal hedging delay.
 fn impatient(endpoints: &[&str]) -> Client {
     let endpoints: Vec<_> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
     Client::new(&endpoints, None).expect("good endpoints")

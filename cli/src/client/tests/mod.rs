@@ -1,4 +1,4 @@
-//! What the client's calls are called, and what they take: all have an example.
+//! Tests of the client against mock nodes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,15 +17,15 @@ mod route;
 mod spread;
 mod version_0_1;
 
-/// What a node does with each connection: it reads one request, answers so, and closes. It says that it is
-/// ready by itself, and does not count that.
+/// A mock node reads one request per connection, sends its response, and closes. It answers
+/// readiness probes itself and does not count them.
 const SILENCE: &str = "";
 const READY: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 const STORED: &str = "HTTP/1.1 201 Created\r\netag: \"7\"\r\nsteadfast-revision: 7\r\n\
     steadfast-shard: 1\r\nsteadfast-node: 2\r\nsteadfast-leader: 2\r\nsteadfast-term: 5.2\r\n\
     steadfast-applied: 7\r\ncontent-length: 0\r\n\r\n";
 
-/// A node made of one answer.
+/// A mock node with one fixed response.
 struct Node {
     endpoint: String,
     requests: Arc<AtomicUsize>,
@@ -339,8 +339,7 @@ async fn what_a_shard_refuses_has_its_exit_code() {
     assert_eq!(error.exit(), Exit::OutcomeUnknown);
 }
 
-/// Each call that is not there for old programs alone is in `examples/every_call.rs`, which a test runs
-/// against a cluster.
+/// Every non-deprecated call is in `examples/every_call.rs`, which a test runs against a cluster.
 #[test]
 fn every_call_has_an_example() {
     let example = include_str!("../../../examples/every_call.rs");

@@ -1,4 +1,4 @@
-//! Requests go to the leader, and a table that is old fails none of them.
+//! Requests go to the leader, and a stale routing table fails none of them.
 
 use std::sync::atomic::AtomicBool;
 
@@ -55,7 +55,7 @@ fn says(answer: &'static str) -> Script {
     Box::new(move || answer.to_owned())
 }
 
-/// Says that this node leads.
+/// Reports that this node leads.
 fn led_by(node: u32) -> Script {
     let answer = STORED.replace("steadfast-leader: 2", &format!("steadfast-leader: {node}"));
     Box::new(move || answer.clone())
@@ -135,7 +135,7 @@ async fn the_table_is_read_anew_after(header: &str) {
     put(&pair.client).await.expect("it is stored");
     put(&pair.client).await.expect("it is stored");
     assert_eq!(pair.tables.load(Ordering::Relaxed), 1, "the first answer was as the table said");
-    // Readings keep their distance, so it may take some requests.
+    // Refreshes are rate-limited, so it may take several requests.
     let read_anew = async {
         while pair.tables.load(Ordering::Relaxed) < 2 {
             put(&pair.client).await.expect("it is stored");

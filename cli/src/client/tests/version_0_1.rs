@@ -1,4 +1,4 @@
-//! Programs as they were written for version 0.1, its examples among them: they compile, and ask for the same.
+//! Programs written for version 0.1 still compile and send the same requests.
 
 #![expect(deprecated, reason = "that is what it is about")]
 
@@ -134,7 +134,7 @@ mod read_your_writes {
     use crate::client::kv::{Condition, Facts, Level};
     use crate::client::{Client, ClientError};
 
-    /// What a client has written so far: the newest facts of each slot.
+    /// The newest response metadata of each slot that this client wrote to.
     #[derive(Default)]
     struct Session(Vec<(u16, Facts)>);
 

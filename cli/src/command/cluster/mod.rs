@@ -1,6 +1,4 @@
-//! `steadfast cluster`, and the commands below it.
-//!
-//! `steadfast version`
+//! `steadfast cluster` and its subcommands, and `steadfast version`
 
 use std::time::Duration;
 
@@ -23,7 +21,7 @@ pub mod wait;
 #[cfg(test)]
 mod tests;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Founds a cluster, or looks at it.
 
@@ -61,7 +59,7 @@ pub enum Cluster {
 }
 
 impl Cluster {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         match self {
             Self::Init(command) => command.run(client).await,
@@ -74,7 +72,7 @@ impl Cluster {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const EVICTION_HELP: &str = "\
 Shows which keys go when the data reaches memory_max, or changes that, for the whole cluster and at once.
 
@@ -97,7 +95,7 @@ pub struct Eviction {
 }
 
 impl Eviction {
-    /// Carries it out.
+    /// Runs the command.
     pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let eviction = match self.policy {
             Some(policy) => client.set_eviction(&policy).await?,
@@ -107,7 +105,7 @@ impl Eviction {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const HISTORY_HELP: &str = "\
 Shows what operators asked of the cluster, the latest last: who, when and why, and how far it is.
 
@@ -134,7 +132,7 @@ pub struct History {
 }
 
 impl History {
-    /// Carries it out.
+    /// Runs the command.
     pub(in crate::command) async fn run(
         self,
         client: &Client,
@@ -163,7 +161,7 @@ impl History {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const INIT_HELP: &str = "\
 Founds a cluster of nodes that run and belong to none yet.
 
@@ -199,7 +197,7 @@ pub struct Init {
 }
 
 impl Init {
-    /// Carries it out.
+    /// Runs the command.
     pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let Self { nodes, shards, replicas, eviction } = self;
         let count = nodes.len();
@@ -211,7 +209,7 @@ impl Init {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const STATUS_HELP: &str = "\
 Shows in one line how the cluster is; then what goes on, is drained or paused; then its nodes and shards.
 
@@ -223,9 +221,9 @@ Examples:
 Asks every endpoint, and every node that those name, for what it knows by itself: it works while
 nodes are down and without a majority. Exits with 10 unless the cluster is healthy.";
 
-/// How long a shard may be without a leader before that is news: it takes a moment to hand one over.
+/// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
 const HANDOVER_MAX: Duration = Duration::from_millis(500);
-/// Time between two looks.
+/// Polling interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shows how the cluster is.
@@ -233,7 +231,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Status {}
 
 impl Status {
-    /// Carries it out.
+    /// Runs the command.
     pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, ClientError> {
         let started = Instant::now();
         let mut report = survey(client).await?;
@@ -242,7 +240,7 @@ impl Status {
             report = survey(client).await?;
         }
         if let Some(endpoint) = &report.newest {
-            // Without them the report still says what holds, but not why. An older node has none to tell.
+            // Optional: they only add reasons to the report, and older nodes have none.
             let operations = client.operations_at(endpoint).await.unwrap_or_default();
             report.tell(&operations);
         }
@@ -250,7 +248,7 @@ impl Status {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 const TOPOLOGY_HELP: &str = "\
 Draws which node is what in which shard: a row for each node, a column for each shard.
 
@@ -267,13 +265,13 @@ known: how long ago its peers heard of it. Exits with 0 if any node of a cluster
 pub struct Topology {}
 
 impl Topology {
-    /// Carries it out.
+    /// Runs the command.
     pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, ClientError> {
         Ok(Output::Topology(survey(client).await?))
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const VERSION_HELP: &str = "\
 Prints the version of this program, and that of a node if one can be reached.
 

@@ -1,12 +1,12 @@
-//! What the views of several nodes say together.
+//! Merges the views of several nodes into one cluster report.
 //!
-//! A node is *up* if it answered us, or if a node that answered is in touch with it: it may serve its
-//! peers and others though we cannot reach it. A shard is *led* if a replica says that it leads and
-//! that a majority confirmed it just now, to us or to a node that answered; what followers believe does
-//! not count, as they believe it for a while after their leader died.
+//! A node is *up* if it responded, or if a node that responded is in contact with it: it may be
+//! healthy but unreachable from here. A shard is *led* if a replica reports, to us or to a
+//! responding node, that it leads and was just confirmed by a quorum. Followers do not count,
+//! because they keep naming a dead leader for a while.
 //!
-//! What goes on in a cluster and what holds until somebody takes it back: neither is amiss, and both are
-//! easily forgotten.
+//! Notices list running operations and standing settings such as drains, which are not faults but
+//! are easily forgotten.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,14 +19,14 @@ use crate::api::cluster::{
 use crate::api::membership::{Kind, Operation, State};
 use crate::output::membership::{remaining, sentence};
 
-/// Time without a connection from which it counts: a node that starts is dialled within two seconds.
+/// How long a node must be unreachable to be reported: a starting node is dialled within two seconds.
 const UNREACHABLE_MS_MIN: u64 = 5_000;
-/// Days from which on a certificate is said to expire.
+/// Warn when a certificate expires within this many days.
 const CERTIFICATE_DAYS_MIN: u64 = 30;
-/// Age up to which a leader's confirmation counts: many heartbeats.
+/// Maximum age of a leader's quorum confirmation: many heartbeats.
 const CONFIRMED_MS_MAX: u64 = 3_000;
 
-/// One endpoint and what its node knows, or why it did not say.
+/// An endpoint's view, or why it gave none.
 #[derive(Clone, Debug)]
 pub struct EndpointReport {
     /// Who was asked.
@@ -35,7 +35,7 @@ pub struct EndpointReport {
     pub view: Result<ClusterView, String>,
 }
 
-/// How the cluster is.
+/// The cluster's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// The verdict in one word.
@@ -44,15 +44,15 @@ pub struct Report {
     pub cluster: Option<String>,
     /// How many more nodes may go down before a shard loses its majority.
     pub can_lose: usize,
-    /// What goes on, and what holds until it is taken back.
+    /// Running operations and standing settings.
     pub notices: Vec<Notice>,
     /// Its nodes, by id.
     pub nodes: Vec<Node>,
     /// Its shards, by id.
     pub shards: Vec<Shard>,
-    /// Endpoints that did not say, each with why not.
+    /// Endpoints that did not respond, with the reasons.
     pub silent: Vec<Silent>,
-    /// Whether no more replicas begin to move.
+    /// Whether rebalancing is paused.
     pub paused: bool,
     /// The endpoint whose node has the newest map of the cluster.
     #[serde(skip)]
@@ -65,7 +65,7 @@ pub struct Report {
 pub enum Verdict {
     /// Every node is up and every shard is led.
     Healthy,
-    /// Every shard is led, but something is down: it serves, with less to lose.
+    /// Every shard is led, but something is down, so fault tolerance is reduced.
     Degraded,
     /// Some shard is not led: it does not serve its keys.
     Unavailable,
@@ -88,11 +88,11 @@ pub struct Node {
     pub well: bool,
     /// What there is to say about it.
     pub state: String,
-    /// Its place in the cluster, whether it is up or not.
+    /// Its membership phase, whether it is up or not.
     pub phase: NodeState,
     /// How many shards it leads, each confirmed by a majority just now.
     pub leads: usize,
-    /// Milliseconds since it, or else a peer of it, had word of it; `None`: never.
+    /// Milliseconds since it was last heard from, directly or through a peer; `None`: never.
     pub age_ms: Option<u64>,
     /// Where its peers reach it.
     pub peer: String,
@@ -123,13 +123,13 @@ pub struct Shard {
     pub behind: BTreeMap<u32, u64>,
     /// For each node that answered, what its replica is.
     pub replicas: BTreeMap<u32, Replica>,
-    /// Keys, where most were applied.
+    /// Keys at the most advanced replica.
     pub keys: u64,
-    /// Bytes that the state counts, where most were applied.
+    /// Bytes at the most advanced replica.
     pub bytes: u64,
 }
 
-/// A replica, by its own word.
+/// A replica, as it reports itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Replica {
     /// What it is in its group.
@@ -150,7 +150,7 @@ pub struct Replica {
     pub bytes: u64,
 }
 
-/// An endpoint that did not say.
+/// An endpoint that did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Silent {
     /// Which one.
@@ -165,8 +165,7 @@ impl Report {
         Self::with_word(witnesses, &[])
     }
 
-    /// Puts the views together, and what the nodes that answered have heard of the shards of those that did
-    /// not.
+    /// Merges the views with second-hand reports on the shards of nodes that did not respond.
     pub fn with_word(witnesses: Vec<EndpointReport>, heard: &[ShardsView]) -> Self {
         let mut silent = Vec::new();
         let mut views = BTreeMap::new();
@@ -205,7 +204,7 @@ impl Report {
         Self { verdict, cluster, can_lose, notices, nodes, shards, silent, paused, newest }
     }
 
-    /// Takes note of what operators asked for, the latest last: why, and how far it is.
+    /// Adds the reasons and progress of recent operations, given oldest first.
     pub fn tell(&mut self, operations: &[Operation]) {
         self.notices = all(&self.nodes, self.paused, operations);
     }
@@ -267,7 +266,7 @@ fn verdict(nodes: &[Node], shards: &[Shard]) -> Verdict {
         return Verdict::Unavailable;
     }
     let all_vote = shards.iter().all(|shard| shard.voters_up.len() == shard.voters.len());
-    // One that has not joined yet is missed by nobody.
+    // A node that has not joined yet does not count as down.
     let is_well = |node: &Node| node.phase == NodeState::Joining || node.well;
     let all_well = nodes.iter().all(is_well);
     if all_vote && all_well { Verdict::Healthy } else { Verdict::Degraded }
@@ -366,8 +365,7 @@ fn shards(views: &[ClusterView], nodes: &[Node], heard: &[ShardsView]) -> Vec<Sh
     replicas.into_iter().map(of).collect()
 }
 
-/// Returns what a node that did not answer would have said of its replica, by the freshest word of those
-/// that did.
+/// Reconstructs an unresponsive node's replica from the freshest second-hand report.
 fn by_word(
     node: u32,
     shard: u32,
@@ -378,7 +376,7 @@ fn by_word(
     let told = of_shard.flat_map(|shard| shard.replicas.iter().map(move |it| (shard, it)));
     let told = told.filter(|(_, it)| it.node == node && it.told_ms_ago.is_some());
     let (shard, told) = told.min_by_key(|(_, it)| it.told_ms_ago)?;
-    // Terms are not told of. The newest is named after who leads in it.
+    // Second-hand reports have no terms. The newest term is named after its leader.
     let newest = others.iter().map(|(_, view)| &view.term).max_by_key(|term| term_number(term));
     let own = newest.filter(|term| term.ends_with(&format!(".{node}")));
     let position = |index| Position { index, term: String::new() };
@@ -397,8 +395,7 @@ fn by_word(
     })
 }
 
-/// Puts together what the replicas of one shard say. Without any it is known from the map alone, which has
-/// them `placed` there.
+/// Merges the replicas of one shard. Without any, only the map's placement (`placed`) is known.
 fn shard(
     id: u32,
     replicas: &[(u32, ShardView)],
@@ -457,19 +454,18 @@ fn term_number(term: &str) -> u64 {
     term.split('.').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// Something that goes on, or holds until it is taken back.
+/// A running operation or a standing setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Notice {
     /// What it is.
     pub what: String,
     /// What to type next.
     pub next: String,
-    /// Whether that takes it back. Else it shows how far it is.
+    /// Whether that command undoes it, rather than showing progress.
     pub undoes: bool,
 }
 
-/// Returns what there is to notice. `operations`: what operators asked for, the latest last, as far as
-/// that is known: it says why, and how far it is.
+/// Returns all notices. `operations`, oldest first, supplies reasons and progress.
 pub(super) fn all(nodes: &[Node], paused: bool, operations: &[Operation]) -> Vec<Notice> {
     let running = operations.iter().filter(|it| it.state == State::Running);
     let is_told = |node: &&Node| running.clone().any(|it| is_about(it, node));

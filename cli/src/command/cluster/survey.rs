@@ -1,4 +1,4 @@
-//! Asking nodes for what each of them knows by itself.
+//! Collects each node's local view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::api::cluster::{ClusterView, ShardsView};
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
 
-/// Most nodes to ask. A cluster has no more.
+/// Maximum nodes to ask. A cluster has no more.
 const NODES_MAX: usize = 100;
 
 /// Time in which nodes notice that one of them has died.
@@ -22,10 +22,10 @@ type Views = BTreeMap<String, Result<ClusterView, ClientError>>;
 
 /// Asks every endpoint of `client`, and every node that those name.
 ///
-/// Where one does not answer, the others are asked again, and what they have heard of its shards: it may be
-/// well and out of reach from here.
+/// If one does not respond, the others are asked what they know of its shards: it may be healthy
+/// but unreachable from here.
 ///
-/// Nodes that want another token are up, so where nobody else answered that is the error.
+/// A node that rejects the token is up, so that is the error if no other responded.
 pub(in crate::command) async fn survey(client: &Client) -> Result<Report, ClientError> {
     let mut known = Views::new();
     let mut next: BTreeSet<String> = client.endpoints().iter().cloned().collect();
@@ -90,7 +90,7 @@ async fn views(client: &Client, endpoints: &BTreeSet<String>) -> Views {
     calls.join_all().await.into_iter().collect()
 }
 
-/// Returns why an endpoint did not say, for a list that names it anyway.
+/// Returns why an endpoint did not respond, without its name.
 fn why(error: &ClientError) -> String {
     match error {
         ClientError::Unreachable { tried } => {
@@ -101,7 +101,7 @@ fn why(error: &ClientError) -> String {
     }
 }
 
-/// Returns where the nodes say that clients reach the nodes.
+/// Returns the client addresses that the nodes advertise.
 fn named_by(known: &Views) -> impl Iterator<Item = String> {
     known.values().flatten().flat_map(|view| &view.nodes).filter_map(|node| node.http.clone())
 }

@@ -125,7 +125,7 @@ fn status_uses_what_one_node_heard_when_others_are_silent() {
     assert_eq!(all.nodes[2].leads, 2);
     assert_eq!((all.shards[0].leader, all.shards[0].term.as_str()), (Some(3), "6.3"));
     assert_eq!(all.shards[0].replicas[&3].role, Role::Leader);
-    // What they told last is no word of the living.
+    // A dead node's last report does not count.
     let alone = Report::with_word(witnesses(&[]), &[told(None)]);
     let headline =
         "unavailable: 1/3 nodes, 0/2 shards led; a shard without a leader serves no keys";
@@ -148,7 +148,7 @@ fn a_dead_follower_degrades_the_cluster() {
     assert_eq!(report.shards[0].voters_up, [1, 2]);
 }
 
-/// It takes its peers milliseconds to find out, and seconds to forget when they heard it last.
+/// Peers notice a failed connection in milliseconds, but its last heartbeat stays recent for seconds.
 #[test]
 fn a_voter_does_not_count_once_a_try_to_reach_it_has_failed() {
     let mut views = [view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3])];

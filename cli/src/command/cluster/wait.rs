@@ -1,6 +1,4 @@
 //! `steadfast cluster wait`
-//!
-//! What a cluster can be waited to be, and what it lacks.
 
 use std::time::Duration;
 
@@ -14,7 +12,7 @@ use crate::api::duration;
 use crate::client::{Client, ClientError};
 use crate::output::Output;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Waits until the cluster is as it should be.
 
@@ -27,9 +25,9 @@ healthy: besides, every node is up and ready, so nothing is missing.
 
 Exits with 8 if that is not so in time, and says what is missing.";
 
-/// Time between two looks.
+/// Polling interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Longest wait. Who waits longer should be told that nothing happens.
+/// Maximum wait. Anything longer should be reported as no progress.
 const WAIT_MS_MAX: u64 = 24 * 3_600_000;
 
 /// Waits until the cluster is as it should be.
@@ -46,7 +44,7 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// Carries it out.
+    /// Runs the command.
     pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, ClientError> {
         let started = Instant::now();
         let deadline = started + self.timeout;
@@ -91,7 +89,7 @@ pub enum Goal {
 }
 
 impl Report {
-    /// Returns whether the cluster is so.
+    /// Returns whether the cluster meets the goal.
     pub fn meets(&self, goal: Goal) -> bool {
         match goal {
             Goal::Healthy => self.verdict == Verdict::Healthy,
@@ -99,7 +97,7 @@ impl Report {
         }
     }
 
-    /// Returns what must change before the cluster is so.
+    /// Returns what is still missing for the goal.
     pub fn missing(&self, goal: Goal) -> Vec<String> {
         if !matches!(self.verdict, Verdict::Healthy | Verdict::Degraded | Verdict::Unavailable) {
             return vec![self.headline()];

@@ -1,8 +1,8 @@
 //! `steadfast import`
 //!
-//! What is imported is sent in parts, one after another. When a part is acknowledged, the number of its
-//! last line is written to `FILE.import`, so that an import that was interrupted, by `kill -9` too, goes on
-//! there. What was sent and not acknowledged may be imported or not; going on imports it again.
+//! The input is sent in sequential parts. After each is acknowledged, its last line number is saved
+//! in `FILE.import`, so an interrupted import can resume there, even after `kill -9`. An
+//! unacknowledged part may or may not be applied; resuming sends it again.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -29,7 +29,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Imports what `steadfast export` wrote, to expire when it would have expired there, or a list of keys and
 values: JSON objects {\"key\": \"a\", \"value\": \"1\"}, or a CSV file with or without the header key,value.
@@ -57,16 +57,16 @@ Exits with 10 if keys were left out, with 6 if the import stopped and nothing af
 imported (of Redis, a key is one line or more), and with 7 if some of it may be: --resume imports that
 part again, and overwrites what others wrote to these keys meanwhile.";
 
-/// Most lines of one request.
+/// Maximum lines of one request.
 const PART_LINES_MAX: u64 = 8_192;
 /// Bytes past which a request gets no more lines.
 const PART_BYTES_MAX: usize = 4 << 20;
 /// How much of a file's end must hold its last line, if that is the end mark.
 const END_BYTES_MAX: u64 = 4 << 10;
-/// How far a file is read.
+/// Progress bar template for a file.
 const BAR_OF_BYTES: &str =
     "  {prefix}[{bar:30}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta}";
-/// How many keys of a server are read.
+/// Progress bar template for a server.
 const BAR_OF_KEYS: &str = "  [{bar:30}] {human_pos}/{human_len} keys  {per_sec}  {eta}";
 
 /// Imports keys.
@@ -94,7 +94,7 @@ pub struct Import {
 }
 
 impl Import {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         if let Some(url) = &self.from {
             return self.server(client, url, quiet).await;
@@ -129,7 +129,7 @@ impl Import {
         quiet: bool,
     ) -> Result<Output, CommandError> {
         let mut server = Server::connect(url)?;
-        // It has no file beside which this could be kept.
+        // There is no input file to keep a checkpoint beside.
         let name = server.name.replace("://", "-");
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
         let now = Progress {
@@ -176,7 +176,7 @@ impl Import {
         bar.set_prefix("checking  ");
         let mut source = Source::new(bar.wrap_read(file.try_clone().map_err(unreadable)?), &name)?;
         if !source.is_export() {
-            // It is read once before anything is sent: what is wrong with it is better known by then.
+            // Validate the whole file before sending anything.
             let mut line = Vec::new();
             while source.next(&mut line)? {
                 line.clear();
@@ -246,7 +246,7 @@ impl Import {
         Ok(Output::Data(Data::Imported(all, source.left())))
     }
 
-    /// Says of a source that cannot be read on what came of the lines before.
+    /// Adds the result of the earlier lines to a read error.
     fn misread(&self, error: CommandError, lines: u64) -> CommandError {
         if lines == 0 {
             return error;
@@ -264,14 +264,14 @@ async fn cluster(client: &Client) -> Result<Option<String>, CommandError> {
     client.cluster_id().await.map_err(|error| CommandError::Import { error, lines: 0 })
 }
 
-/// Says how a source is taken, where it does not say so itself.
+/// Prints the detected format, unless the source declares it.
 fn remark(source: &Source, quiet: bool) {
     if let Some(remark) = source.remark().filter(|_| !quiet) {
         say(&format!("{} {remark}", source.name));
     }
 }
 
-/// Says why an import stopped, and up to where all is imported.
+/// Explains why an import stopped, and up to where all is imported.
 fn stopped(
     error: ClientError,
     lines: u64,
@@ -290,13 +290,13 @@ fn stopped(
 fn has_end(file: &mut File, file_bytes: u64) -> io::Result<bool> {
     let mut mark = [0; 2];
     file.read_at(&mut mark, 0)?;
-    // In UTF-16 and in what is packed nobody knows where in the file a letter begins.
+    // In UTF-16 or gzip the tail cannot be decoded on its own.
     let is_read_whole = mark.contains(&0) || [[0xff, 0xfe], [0xfe, 0xff], GZIP].contains(&mark);
     let tail = if is_read_whole { 0 } else { file_bytes.saturating_sub(END_BYTES_MAX) };
     file.seek(SeekFrom::Start(tail))?;
     match last_line(file.try_clone()?) {
         Ok(last) => Ok(matches!(serde_json::from_slice(&last), Ok(Line { end: Some(_), .. }))),
-        // What is packed ends in the middle.
+        // The gzip stream is truncated.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
         Err(error) => Err(error),
     }
@@ -311,7 +311,7 @@ fn last_line(file: File) -> io::Result<Vec<u8>> {
     Ok(last)
 }
 
-/// Returns what shows how far an import is, to whoever sits at a terminal.
+/// Returns a progress bar, if on a terminal.
 fn bar(template: &str, quiet: bool) -> ProgressBar {
     if quiet {
         return ProgressBar::hidden();

@@ -1,4 +1,4 @@
-//! Keys as JSON objects: one after another or in one list, however they are spread over lines.
+//! Reads keys from JSON objects, concatenated or in an array, with any line breaks.
 
 use std::fmt;
 use std::io::{BufRead, Read};
@@ -46,14 +46,14 @@ struct Object {
     #[serde(alias = "expires_in_ms")]
     ttl_ms: Option<u64>,
     expires_at_ms: Option<u64>,
-    /// What a list says beside it, and an import gives anew.
+    /// Present in list output; an import assigns a new one.
     revision: Option<IgnoredAny>,
-    /// Marks of an export whose first line is gone.
+    /// Marks of an export without its manifest.
     cursor: Option<IgnoredAny>,
     end: Option<IgnoredAny>,
 }
 
-/// A text, or what is written as one would write its text.
+/// A string, or a number or boolean taken as its text.
 #[derive(Debug)]
 struct Text(String);
 
@@ -129,7 +129,7 @@ impl<R: BufRead> Objects<R> {
         }
     }
 
-    /// Passes over what stands between objects.
+    /// Skips what stands between objects.
     fn pass_separators(&mut self) {
         while let Some(byte) = self.buffer.get(self.at) {
             self.list = match (byte, self.list) {
@@ -152,7 +152,7 @@ impl<R: BufRead> Objects<R> {
         self.at = end;
     }
 
-    /// Reads as much again as there is, so that a long object is not looked at too often.
+    /// Doubles the buffer, so that a long object is not parsed too often.
     fn fill(&mut self) -> Result<(), Misread> {
         self.buffer.drain(..self.at);
         self.at = 0;
@@ -183,10 +183,10 @@ impl Object {
     }
 }
 
-/// Says what is wrong with an object at the beginning of `text`, and what makes one of it that is right.
+/// Explains what is wrong with the object at the start of `text`, and how to fix it.
 fn misread(line: u64, error: &serde_json::Error, text: &[u8]) -> Misread {
     let said = error.to_string();
-    // Its place counts from the object on.
+    // The position is relative to the object.
     let why = said.rsplit_once(" at line ").map_or(&*said, |(why, _place)| why);
     let line = line + (error.line() as u64).saturating_sub(1);
     let place = text.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));

@@ -1,4 +1,4 @@
-//! How far an import has come, kept in a file for `--resume`.
+//! The checkpoint file for `--resume`.
 
 use std::fs;
 use std::io;
@@ -11,21 +11,21 @@ use super::source::Source;
 use super::usage;
 use crate::command::CommandError;
 
-/// What is kept of an import that is not done.
+/// The checkpoint of an unfinished import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Progress {
     /// All lines up to this one are imported.
     pub(super) lines: u64,
-    /// The file's length, by which another one is told.
+    /// The file's length, to detect a different file.
     pub(super) file_bytes: u64,
-    /// The cluster that it goes to: no other has those lines.
+    /// The destination cluster.
     pub(super) cluster: Option<String>,
-    /// Where it goes on in a server that runs.
+    /// The scan position in a live server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) place: Option<Place>,
 }
 
-/// Keeps it, if there is anything to resume.
+/// Stores the checkpoint, if the source is resumable.
 pub(super) struct ProgressFile {
     path: Option<PathBuf>,
     now: Progress,
@@ -37,14 +37,14 @@ impl ProgressFile {
         Self { path: None, now: Progress::default() }
     }
 
-    /// Returns the one for what is called `name`, of which `now` is known.
+    /// Returns the checkpoint file for `name`, whose current state is `now`.
     pub(super) fn new(name: &Path, now: Progress) -> Self {
         let mut path = name.as_os_str().to_owned();
         path.push(".import");
         Self { path: Some(path.into()), now }
     }
 
-    /// Returns how far the import of `name` is that is to begin or, with `resume`, to go on.
+    /// Returns the starting point: the beginning or, with `resume`, the checkpoint.
     pub(super) fn begin(&self, name: &str, resume: bool) -> Result<Progress, CommandError> {
         let Some(path) = &self.path else { return Ok(self.now.clone()) };
         let kept = fs::read(path).ok();
@@ -72,7 +72,7 @@ impl ProgressFile {
         }
     }
 
-    /// Returns why an import does not go on, if something is not as it was.
+    /// Returns why the import cannot resume, if something changed.
     fn differs(&self, kept: &Progress) -> Option<&'static str> {
         let is_of = |(now, kept): (&Place, &Place)| now.is_of(kept);
         if kept.cluster != self.now.cluster {
@@ -88,7 +88,7 @@ impl ProgressFile {
         }
     }
 
-    /// Keeps that all up to a line is imported.
+    /// Records that everything up to a line is imported.
     pub(super) fn keep(&self, source: &mut Source, lines: u64) -> Result<(), CommandError> {
         let Some(path) = &self.path else { return Ok(()) };
         let (lines, place) = source.place(lines);
@@ -99,7 +99,7 @@ impl ProgressFile {
         })
     }
 
-    /// Checks that it can be kept.
+    /// Checks that the checkpoint is writable.
     pub(super) fn check(&self) -> Result<(), CommandError> {
         let Some(path) = self.path.as_ref().filter(|path| !path.exists()) else { return Ok(()) };
         let written = write(path, &self.now).and_then(|()| fs::remove_file(path));
@@ -110,16 +110,16 @@ impl ProgressFile {
         })
     }
 
-    /// Forgets it all: the import is done.
+    /// Removes the checkpoint of a finished import.
     pub(super) fn end(&self) {
         if let Some(path) = &self.path {
-            // It says that there is something to resume, and there is not.
+            // A leftover would wrongly suggest an unfinished import.
             fs::remove_file(path).ok();
         }
     }
 }
 
-/// Writes what is kept: the file is the old one or the new one, whatever happens.
+/// Replaces the checkpoint atomically.
 fn write(path: &Path, kept: &Progress) -> io::Result<()> {
     let new = path.with_extension("import-new");
     fs::write(&new, serde_json::to_vec(kept).expect("numbers and strings"))?;

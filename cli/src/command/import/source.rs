@@ -1,4 +1,4 @@
-//! What an import reads: whatever the file is, lines of an export come of it.
+//! Detects the input format and converts it to export lines.
 //!
 //! ```text
 //!   UTF-8, UTF-16 --> text --> an export      its lines, as they are
@@ -7,8 +7,8 @@
 //!         `-------> Redis      a file, or a server that runs: lines for each key that is taken
 //! ```
 //!
-//! Lines keep their numbers, which is what errors name and what an interrupted import goes on by: where a
-//! key begins further down than the one before it, blank lines come between them.
+//! Line numbers are preserved, because errors and resumption refer to them: gaps between keys are
+//! padded with blank lines.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
@@ -36,7 +36,7 @@ const HEAD_BYTES: u64 = 64 << 10;
 /// What gzip begins with.
 pub(super) const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// Lines, counted.
+/// A source of numbered lines.
 pub(super) struct Source {
     pub(super) name: String,
     form: Form,
@@ -50,7 +50,7 @@ pub(super) struct Source {
     pub(super) read: u64,
     keys: u64,
     end: Option<u64>,
-    /// Whether lines that go on with the last key are left out, for it was not stored.
+    /// Whether continuation lines of the last key are skipped, because it was not stored.
     pub(super) passes_over: bool,
 }
 
@@ -64,7 +64,7 @@ enum Form {
     Server(Box<Server>),
 }
 
-/// A place that cannot be read as it stands.
+/// A parse error and its line.
 #[derive(Debug)]
 pub(super) struct Misread {
     line: u64,
@@ -82,7 +82,7 @@ impl Misread {
         Self::new(line, why, "correct the line and import the file again")
     }
 
-    /// Says that letters are written in a way that nobody can tell.
+    /// The error for an unknown text encoding.
     pub(super) fn not_utf8(line: u64) -> Self {
         let fix = "save it as UTF-8, in spreadsheets \"CSV UTF-8\", or type `iconv -f WINDOWS-1252 -t UTF-8 \
                    FILE | steadfast import -` with the code page that it has";
@@ -130,7 +130,7 @@ impl Source {
         Ok(Self::of(name, form, 0))
     }
 
-    /// Takes the keys of a server that runs, after those of so many lines.
+    /// Takes the keys of a server that runs, after those of this many lines.
     pub(super) fn of_server(server: Server, lines: u64) -> Self {
         let name = server.name.clone();
         Self::of(&name, Form::Server(Box::new(server)), lines)
@@ -156,7 +156,7 @@ impl Source {
         matches!(self.form, Form::Export(_))
     }
 
-    /// Says how it is taken, where it does not say so itself.
+    /// Describes the detected format, unless the source declares it.
     pub(super) fn remark(&self) -> Option<&'static str> {
         if let Form::Table(table) = &self.form
             && !table.has_names()
@@ -175,10 +175,10 @@ impl Source {
         None
     }
 
-    /// Returns up to which line an import need not be repeated that has all up to `lines`, and the place
-    /// in a server from which it goes on.
+    /// Given that everything up to `lines` is imported, returns the line and server position to
+    /// resume from.
     pub(super) fn place(&mut self, lines: u64) -> (u64, Option<Place>) {
-        // A collection begins anew: repeating a line of a list would repeat its items.
+        // A collection restarts from its first line: repeating a line of a list would duplicate items.
         self.spans.retain(|span| lines < span.end);
         let lines = self.spans.first().map_or(lines, |span| lines.min(span.start));
         let place =
@@ -278,20 +278,20 @@ impl Source {
         true
     }
 
-    /// Notes what a line of an export says of the whole.
+    /// Records what a line of an export says of the whole.
     fn count(&mut self, line: &[u8]) {
         if is_key(line) {
             self.keys += 1;
         } else if !is_more(line)
             && let Ok(line) = serde_json::from_slice::<Line>(line)
         {
-            // Whoever writes lines by hand has spaces elsewhere.
+            // Hand-written lines may have other whitespace.
             self.keys += u64::from(!line.more && (line.key.is_some() || line.key64.is_some()));
             self.end = line.end.map(|end| end.keys).or(self.end);
         }
     }
 
-    /// Returns why this is less than was exported or saved, if it is.
+    /// Returns why the input is truncated, if it is.
     pub(super) fn cut(&self) -> Option<String> {
         if let Form::Dump(dump) = &self.form {
             return dump.broken.clone();
@@ -307,7 +307,7 @@ impl Source {
     }
 }
 
-/// Returns what was packed, or the bytes as they are.
+/// Decompresses gzip; other input passes through.
 pub(super) fn unpacked(bytes: impl Read + 'static) -> io::Result<Box<dyn Read>> {
     let (head, bytes) = peeked(Box::new(bytes), GZIP.len() as u64)?;
     Ok(if head == GZIP { Box::new(MultiGzDecoder::new(bytes)) } else { bytes })
@@ -320,7 +320,7 @@ fn peeked(mut bytes: Box<dyn Read>, count: u64) -> io::Result<(Vec<u8>, Box<dyn 
     Ok((head.clone(), Box::new(Cursor::new(head).chain(bytes))))
 }
 
-/// What a line is where the file has none of ours: nodes of the first release want it first.
+/// A manifest for sources without one: nodes of the first release require it.
 fn manifest() -> Line {
     let manifest = Manifest {
         format: FORMAT,
@@ -338,7 +338,7 @@ fn next_line(text: &mut Text, part: &mut Vec<u8>) -> Result<bool, String> {
     let mut bounded = text.take(LINE_BYTES_MAX + 1);
     let begin = part.len();
     match bounded.read_until(b'\n', part) {
-        // What was packed and then cut ends like this.
+        // This is how truncated gzip ends.
         Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error.to_string()),
         _ => {}
     }
@@ -381,7 +381,7 @@ fn check(line: &Line) -> Result<(), String> {
     Ok(())
 }
 
-/// Says what a file is that is no text, and what to do with it.
+/// Identifies a binary file and suggests what to do with it.
 fn no_text(head: &[u8]) -> Option<(&'static str, &'static str)> {
     if head.trim_ascii().is_empty() {
         return Some(("it is empty", "name a file with keys"));

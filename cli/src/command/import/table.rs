@@ -1,7 +1,7 @@
-//! Keys as a table: CSV, as spreadsheets and databases save it.
+//! Reads keys from CSV, as spreadsheets and databases write it.
 //!
-//! A table either names its columns on its first line, or has two: keys and values. What can be read in
-//! two ways is refused, with the line that settles it.
+//! A table has either a header row or exactly two columns, key and value. Ambiguous input is
+//! rejected, with the header line that would resolve it.
 
 use std::io::{self, BufRead, Chain, Read};
 
@@ -18,8 +18,8 @@ const SAMPLE_ROWS: usize = 100;
 const HEADER: &str = "put a first line that names them: key,value";
 /// What columns may be called. Those without a name are left out.
 const NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", ""];
-/// Put behind a table, as no text has it: in a row of its own it is the end, in another one it tells of a
-/// quote that was not closed.
+/// A sentinel appended to the table: alone in a row it marks the end, inside a field it reveals an
+/// unclosed quote.
 const END: &[u8] = b"\n\0";
 
 /// A file of rows.
@@ -47,7 +47,7 @@ struct Dialect {
 /// A row that is only looked at, with the number of its line.
 type Sample = (u64, Vec<String>);
 
-/// Gives a text line by line, so that whoever reads it has read no further than it has looked.
+/// Yields text line by line, so the CSV reader never buffers past its current row.
 struct LineByLine<R> {
     text: R,
     /// The number of the line that was given last, or a part of it.
@@ -140,7 +140,7 @@ impl<R: BufRead> Table<R> {
     }
 }
 
-/// Notes what a column says.
+/// Records what a column says.
 fn set(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
     let number =
         || text.trim().parse().map_err(|_no_number| format!("{name} is no number: {text}"));
@@ -170,9 +170,9 @@ fn text(line: u64, field: &[u8]) -> Result<&str, Misread> {
 }
 
 impl Dialect {
-    /// Tells how a table is written by its first rows.
+    /// Detects the dialect from the first rows.
     fn of(head: &[u8], is_whole: bool) -> Result<Self, Misread> {
-        // Excel's way to say it.
+        // Excel's `sep=` line.
         let told = head.strip_prefix(b"sep=").and_then(|rest| rest.first());
         let skip = usize::from(told.is_some());
         let delimiters = told.map_or(DELIMITERS, std::slice::from_ref);
@@ -212,7 +212,7 @@ impl Dialect {
         Self::without_names(&samples, skip)
     }
 
-    /// Tells how a table of keys and values is written that does not name its columns.
+    /// Detects the dialect of a key-value table without a header.
     fn without_names(samples: &[(u8, Vec<Sample>)], skip: usize) -> Result<Self, Misread> {
         let is_pair = |(_, row): &Sample| {
             2 <= row.len() && row[2..].iter().all(|more| more.trim().is_empty())
@@ -254,7 +254,7 @@ fn sample(head: &[u8], delimiter: u8, is_whole: bool) -> Vec<Sample> {
         let fields = row.iter().map(|field| String::from_utf8_lossy(field).into_owned());
         found.push((line, fields.collect()));
     }
-    // The last one may go on behind the head.
+    // The last row may be cut off by the sample's end.
     if !is_whole && found.len() < SAMPLE_ROWS && 1 < found.len() {
         found.pop();
     }
@@ -266,7 +266,7 @@ fn is_header(row: &[String]) -> bool {
     (has("key") || has("key64")) && (has("value") || has("value64"))
 }
 
-/// Whether a row that is no header names columns all the same, and no data as it seems.
+/// Whether a row looks like an incomplete header rather than data.
 fn is_partial(row: &[String]) -> bool {
     let is_name = |field: &String| {
         let field = field.trim();

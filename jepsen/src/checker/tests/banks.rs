@@ -1,5 +1,5 @@
-//! Banks: the shortest histories that must be told apart. A bank has three accounts with 10 each, opened
-//! by transfer 1 as of version 1.
+//! Minimal histories for the bank checker. A bank has three accounts of 10 each, opened by transfer
+//! 1 at version 1.
 
 use std::fmt::Write;
 

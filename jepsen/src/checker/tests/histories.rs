@@ -1,4 +1,4 @@
-//! Whole histories: the shortest that each checker must tell apart.
+//! Minimal valid and invalid histories for each checker.
 
 use std::collections::BTreeSet;
 
@@ -272,7 +272,7 @@ fn checker_accepts_absence_by_open_writes_only_if_they_expire() {
     early(WRITE_2).is("ttl", "invalid", "gone 50 ms before its deadline");
     early(r#""f":"delete","key":"k""#).is("ttl", "unknown", "no key was read");
     early(&format!("{WRITE_2},\"ttl_ms\":9")).is("ttl", "unknown", "no key was read");
-    // A write for good drops the deadline.
+    // A write without a ttl drops the deadline.
     let dropped = || written().ok(WRITE_2, &facts(2, 2, 1_010));
     let kept = dropped().ok(READ, &read(2, 2, 2, 9_000));
     kept.is("ttl", "unknown", "no key was read after it had expired");
@@ -350,7 +350,7 @@ fn a_refusal_shows_what_the_key_is() {
     old().is("monotonic", "invalid", "the count of shard 1 goes back from 2 to 1");
     let absent = || refused(written(), cas(2, "2"), &facts(0, 2, 21));
     absent().is("linearizable", "invalid", "a read missed a write");
-    // Refused with the version that it counted on, or as absent although that was asked for.
+    // Refused with the version that it expected, or as absent although that was asked for.
     let why = "it was refused, although the key had the very version";
     refused(written(), cas(2, "2"), &facts(2, 2, 21)).is("certificate", "invalid", why);
     refused(begin(), cas(0, "null"), &facts(0, 0, 21)).is("certificate", "invalid", why);
@@ -429,7 +429,7 @@ fn replicas_of_one_entry_have_one_state() {
     look(apart(), &n(1, 7, 2, "ac")).is("replicas", "invalid", "n1 has aa of term 2.1, n1 ac");
     let silent = format!("{},{},{{\"node\":3}}", n(1, 7, 2, "aa"), n(2, 7, 2, "aa"));
     look(begin(), &silent).is("replicas", "unknown", "shard 1 on n3");
-    // What was equal before the healing says nothing of later.
+    // What was equal before the heal says nothing of later.
     let healed = || {
         let equal = both(n(1, 7, 2, "aa"), n(2, 7, 2, "aa"));
         equal.fault("heal", r#"{"name":"kill"}"#)
@@ -451,7 +451,7 @@ fn green_needs_work_and_evidence() {
     let toothless = "nothing shows that the kill at 2 ms did anything";
     worked(r#"{"name":"kill","bit":false}"#).is("coverage", "unknown", toothless);
     worked(r#"{"name":"kill"}"#).is("coverage", "unknown", toothless);
-    // What the cluster refused counts for nothing, and against nobody.
+    // A change that the cluster rejected counts neither way.
     let refused = worked(r#"{"name":"kill","void":"409 change-conflict"}"#).history();
     assert_eq!(check(&refused, &Settings::default()).verdict, Verdict::Valid);
     let mut asked = Settings::default();
@@ -555,7 +555,7 @@ fn what_a_history_lacks_is_missed() {
     let silent = work().event(&compared(2)).event(mark);
     let silent = said(silent, Minima { nodes: nodes.clone(), ..all() });
     assert_eq!(silent, "hashes of states told by n1 in the end: 0 where 1 are the least");
-    // What was told before the healing is not of the end.
+    // What was told before the heal is not of the end.
     let early = work().event(&compared(1)).at(1_000);
     let early = early.fault("heal", r#"{"name":"kill"}"#).event(mark);
     assert!(said(early, Minima { nodes, ..all() }).contains("told by n1 in the end"));
@@ -701,7 +701,7 @@ fn each_increment_is_counted_once() {
     // Counted twice, or although it was refused.
     increment(two(), 4).is("counter", "invalid", "it was told 4, where 2 increments can have");
     count(refused(two()), 3).is("counter", "invalid", "it was told 3, where 2 increments can have");
-    // What nobody knows the outcome of may count, once, at any time.
+    // An indeterminate increment may count once, at any time.
     let unknown = || info(open(two()));
     count(unknown(), 2).is("counter", "valid", "");
     count(unknown(), 3).is("counter", "valid", "");

@@ -1,5 +1,5 @@
-//! Checkers against each other, against brute force, against a checker of somebody else, and against
-//! histories whose verdicts are known.
+//! Tests the checkers against each other, brute force, a third-party checker, and histories with
+//! known verdicts.
 
 mod banks;
 mod histories;

@@ -1,4 +1,4 @@
-//! Those of single registers: on small random histories, half of them damaged, and on known ones all agree.
+//! The register solvers agree on small random histories, half of them corrupted, and on known ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn extend(ops: &[Op], ordered: u32, wanted: u32, state: Option<u64>) -> bool {
 /// A register, as todc-utils wants to be told of it.
 struct Register;
 
-/// A step, and whether nobody knows if it was taken.
+/// A step, and whether it is indeterminate.
 #[derive(Clone, Copy, Debug)]
 struct Told(Step, bool);
 

@@ -1,8 +1,6 @@
-//! The lines of a body, one after another as they come.
+//! Parses an import body line by line as it arrives. All validation happens here.
 //!
-//! One line of an import, typed: all bad input stops here.
-//!
-//! Collections of an import: lines of items become commands that add them.
+//! Lines with collection items become the commands that add them.
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
@@ -23,12 +21,12 @@ use super::{Fate, passes};
 use crate::http::problem::{Wanted, refused, request_error};
 use crate::http::{body, ops};
 
-/// A body, read line by line: it holds the line that it reads, and what came with it.
+/// Reads a body line by line, buffering only the current line and its chunk.
 #[derive(Debug)]
 pub(super) struct Lines {
     body: Body,
     buffer: BytesMut,
-    /// How much of the buffer has no line end.
+    /// How much of the buffer is known to have no newline.
     looked: usize,
     ended: bool,
 }
@@ -76,18 +74,18 @@ fn too_long() -> Box<Problem> {
     refused(413, "too-large", "A line is too long", detail, "one key is one line")
 }
 
-/// What a line says.
+/// A parsed line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Typed {
-    /// What the lines are.
+    /// The manifest.
     Manifest(Manifest),
     /// A key to store.
     Put(Put),
     /// More items for the key of the line before.
     More(Key, Items),
-    /// Where an export would go on: of no use here.
+    /// An export cursor; ignored.
     Cursor,
-    /// That this is all.
+    /// The end mark.
     End(End),
     /// Nothing.
     Blank,
@@ -101,7 +99,7 @@ pub(super) struct Put {
     pub(super) lives: Lives,
 }
 
-/// What a key is to hold.
+/// The content of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Holds {
     /// A plain value.
@@ -110,13 +108,13 @@ pub(super) enum Holds {
     Items(Vec<Items>),
 }
 
-/// How long a key lives.
+/// A key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lives {
     ForEver,
-    /// So long from now.
+    /// Relative to now.
     For(TtlMs),
-    /// Until then, in Unix milliseconds.
+    /// Absolute, in Unix milliseconds.
     Until(u64),
 }
 
@@ -136,9 +134,9 @@ impl Lives {
 
 /// Reads a line.
 pub(super) fn parse(text: &[u8]) -> Result<Typed, Box<Problem>> {
-    // A file may begin with a byte order mark, and be put behind another one.
+    // Concatenated files may each start with a byte order mark.
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-    // Whoever derives a reader lets lists pass for objects.
+    // Derived deserializers also accept arrays for structs.
     match text.trim_ascii_start().first() {
         None => return Ok(Typed::Blank),
         Some(b'{') => {}
@@ -185,7 +183,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Typed, Box<Problem>> {
     }
 }
 
-/// Reads a line that is no key: it says one thing, and nothing beside it.
+/// Parses a manifest, cursor or end line, which must have no other fields.
 fn mark(line: Line) -> Result<Typed, Box<Problem>> {
     let only = |kept: Line| line == kept;
     let none = Line::default;
@@ -201,25 +199,25 @@ fn mark(line: Line) -> Result<Typed, Box<Problem>> {
     Err(bad("it says more than one thing".to_owned()))
 }
 
-/// Refuses a line.
+/// Rejects a line.
 pub(super) fn bad(detail: String) -> Box<Problem> {
     let hint = "a line is {\"key\": .., \"value\": ..} as an export writes it; correct it, and send the \
                 lines from this one on with first_line";
     refused(400, "bad-line", "A line cannot be read", detail, hint)
 }
 
-/// Items of one command, and bytes past which it takes no more.
+/// Limits on one command, in items and bytes.
 const ITEMS_AT_ONCE: usize = 4_096;
 const BYTES_AT_ONCE: usize = 512 << 10;
-/// Most bytes of an item, such as a field with its value: it shares an entry with what deletes the key before, and
-/// what has it expire.
+/// Maximum size of an item, such as a field with its value: it must fit in one entry with the key's
+/// delete and expire commands.
 const ITEM_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX - (16 << 10);
 
 /// The items of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Items {
     kind: Kind,
-    /// Each item in the words that add it.
+    /// Each item as command arguments.
     words: Vec<Vec<Bytes>>,
     /// When each expires, where some do: 0 is never.
     ends: Vec<u64>,
@@ -307,11 +305,11 @@ fn bytes_of(item: &[Bytes]) -> usize {
     item.iter().map(Bytes::len).sum()
 }
 
-/// What a collection is stored under, and how.
+/// The destination of a collection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place<'a> {
     pub(super) key: &'a Key,
-    /// Whether the items come to what is there.
+    /// Whether the items are appended to the existing ones.
     pub(super) more: bool,
     /// Whether a key that is there stays as it is.
     pub(super) if_absent: bool,
@@ -365,7 +363,7 @@ pub(super) async fn store(
             let Ok(ttl) = lives.ttl(node.wall_ms()) else { return Ok(Fate::Expired) };
             let first: &[u8] = if in_part { b"EXISTS" } else { b"DEL" };
             let mut calls = vec![parse(first, vec![word()]), call.clone()];
-            // Each time: should the key end meanwhile, the rest must not live for ever.
+            // Set each time: if the key expires midway, the rest must not live forever.
             calls.extend(ttl.map(|ttl| parse(b"PEXPIRE", vec![word(), ttl.0.to_string().into()])));
             let watched = (if_absent && !in_part).then(|| (key.clone(), Revision(0)));
             let error = match node.run_if(watched.into_iter().collect(), calls, deadline).await {
@@ -373,7 +371,8 @@ pub(super) async fn store(
                     let Some(outputs) = done.outputs else { return Ok(Fate::Kept) };
                     check_outputs(&outputs)?;
                     if in_part && !may_be_empty && outputs[0] == Output::Integer(0) {
-                        // It has expired, or was evicted or deleted: its later items must not pass for all of it.
+                        // It expired, or was evicted or deleted: the later items must not look like
+                        // the whole collection.
                         let unchanged = vec![(key.clone(), done.facts.applied)];
                         let removed = node
                             .run_if(unchanged, vec![parse(b"DEL", vec![word()])], deadline)

@@ -1,8 +1,8 @@
 //! `POST /v1/import`: lines become puts.
 //!
-//! Keys of a window are written all at once, so that they share rounds and entries; of lines of one
-//! key in a window that one alone which counts in the end. A window has its answers before the next
-//! one is read, which is what lets an error name the line up to which everything is done.
+//! Lines are processed in windows. A window's keys are written concurrently, so they share Raft
+//! entries; of several lines for one key only the one that wins is written. A window completes
+//! before the next is read, so an error can name the line up to which everything is imported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,14 +28,14 @@ use crate::http::{Draining, auth, body, control, list};
 
 mod lines;
 const EXAMPLE: &str = "send what GET /v1/export answers, as application/x-ndjson";
-/// How long an import waits where a node has too much to do.
+/// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why an import stopped.
 #[derive(Debug)]
 pub(super) struct Stopped {
     pub(super) problem: Box<Problem>,
-    /// All lines up to this one are done with.
+    /// All lines up to this one are processed.
     pub(super) lines: u64,
 }
 
@@ -50,18 +50,18 @@ enum Taken {
     Nothing,
 }
 
-/// How an import is to be carried out.
+/// How an import is to be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Parameters {
     /// The number of the first line of the body.
     first_line: u64,
     /// Whether keys that are there stay as they are.
     if_absent: bool,
-    /// How long the body may stand still, and how long a window may take.
+    /// Timeout for a stalled body, and for each window.
     timeout: Duration,
 }
 
-/// An import on its way.
+/// An import in progress.
 #[derive(Debug)]
 struct Import<'a> {
     node: &'a Node,
@@ -70,9 +70,9 @@ struct Import<'a> {
     read: u64,
     /// Keys that were read.
     keys: u64,
-    /// What was done. Its last line is done with, and all before it.
+    /// Results so far, covering all lines up to its last.
     done: ImportAnswer,
-    /// The collection that the next line may go on with.
+    /// The collection that the next line may continue.
     last: Option<Last>,
 }
 
@@ -81,11 +81,11 @@ struct Import<'a> {
 struct Last {
     key: Key,
     lives: Lives,
-    /// What came of its items so far, once they were written.
+    /// The result of its items so far, once written.
     fate: Option<Fate>,
 }
 
-/// Lines that are carried out together.
+/// Lines that are executed together.
 #[derive(Debug, Default)]
 struct Window {
     /// What to store, by key.
@@ -97,21 +97,21 @@ struct Window {
     upto: u64,
 }
 
-/// Of the lines of one key in a window, what is stored in the end, and so stored alone.
+/// The winning line for one key in a window, the only one that is written.
 #[derive(Debug)]
 struct Latest {
     put: Put,
     first_line: u64,
     last_line: u64,
-    /// What came of the other lines.
+    /// The result of the other lines.
     others: Vec<Fate>,
-    /// Whether its items come to those of the window before.
+    /// Whether it continues a collection from the previous window.
     more: bool,
-    /// Whether items of the next line belong to it: not if its own line was passed over.
+    /// Whether the next line may continue it: not if its own line was skipped.
     open: bool,
 }
 
-/// What came of one line.
+/// The result of one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Stored,
@@ -141,7 +141,7 @@ pub(super) async fn import(
     }
 }
 
-/// Reads a request, but for its body.
+/// Parses the request head.
 fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
     auth::check_origin(headers)?;
     body::check_encoding(headers)?;
@@ -167,7 +167,7 @@ fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
     Ok(Parameters { first_line, if_absent, timeout })
 }
 
-/// More lines than any file has, as the description of the interface says: a sum with it does not overflow.
+/// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
 const FIRST_LINE_MAX: u64 = 1 << 47;
 
 impl Import<'_> {
@@ -180,7 +180,7 @@ impl Import<'_> {
                 () = draining.begun() => return Err(self.stopping()),
                 filled = self.fill(&mut window, &mut lines) => filled,
             };
-            // What stands before a line that cannot be read is imported nevertheless.
+            // Lines before an invalid one are still imported.
             self.write(window).await?;
             if !filled.map_err(|problem| self.stopped_by(*problem))? {
                 break;
@@ -197,7 +197,7 @@ impl Import<'_> {
         while window.count < limits::IMPORT_WINDOW_KEYS_MAX
             && window.bytes < limits::IMPORT_WINDOW_BYTES_MAX
         {
-            // Lines that are here already must not keep others waiting.
+            // Yield, so that buffered lines do not starve other tasks.
             tokio::task::consume_budget().await;
             let deadline = Instant::now() + self.asked.timeout;
             let Some(text) = lines.next(deadline).await? else { return Ok(false) };
@@ -276,7 +276,7 @@ impl Import<'_> {
                     if let Some(last) = self.last.as_mut().filter(|last| last.key == put.key) {
                         last.fate = Some(fate);
                     }
-                    // A key that goes on was counted with its first line.
+                    // A continued key was counted with its first line.
                     let own = (!more).then_some(fate);
                     others.into_iter().chain(own).for_each(|fate| self.count(fate));
                     // The others changed nothing.
@@ -302,7 +302,8 @@ impl Import<'_> {
         }
     }
 
-    /// Says from which line on keys may lack, and what is known of those after it.
+    /// Builds the error for a failed window: the first line that may be missing, and the state of
+    /// later ones.
     fn unwritten(
         &mut self,
         failed: &BTreeMap<u64, Unwritten>,
@@ -343,7 +344,7 @@ impl Import<'_> {
         stopped(problem, &self.done)
     }
 
-    /// Says that the node is about to stop.
+    /// Reports that the node is about to stop.
     fn stopping(&self) -> Box<Problem> {
         let node = self.node.status().member.map_or_else(NodeId::default, |(_, node)| node);
         let error = RequestError::NotApplied(Refusal::Stopping { node });
@@ -353,8 +354,8 @@ impl Import<'_> {
 
 /// Says at which line an import stopped, and that nothing from there on is imported.
 ///
-/// Where something is imported, nobody must send all of it again by himself, as many programs do after
-/// a status that lets them: it would overwrite what others wrote to these keys meanwhile.
+/// After a partial import the status must not invite an automatic retry, which would overwrite
+/// concurrent writes to these keys.
 fn stopped(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
     let line = done.lines + 1;
     let detail = problem.detail.trim_start_matches(": ");
@@ -376,8 +377,7 @@ fn stopped(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
 }
 
 impl Window {
-    /// Takes the put of a line. Of several lines of one key that one is kept which would count if
-    /// they were carried out in turn.
+    /// Adds a put. Of several lines for one key, keeps the one that would win if they ran in order.
     fn put(&mut self, put: Put, line: u64, if_absent: bool, now_ms: u64) {
         let lives = |put: &Put| put.lives.ttl(now_ms).is_ok();
         let Some(latest) = self.puts.get_mut(&put.key) else {
@@ -406,7 +406,7 @@ impl Window {
                     all.push(items);
                 }
             }
-            // Those before them were written with the window before, or passed over.
+            // The earlier items were written with the previous window, or skipped.
             Some(_) | None if last.fate == Some(Fate::Stored) => {
                 let Last { key, lives, fate: _ } = last;
                 let put = Put { key: key.clone(), holds: Holds::Items(vec![items]), lives };
@@ -441,7 +441,7 @@ async fn store(
     };
     let condition = if if_absent { Condition::Absent } else { Condition::Always };
     loop {
-        // At each attempt: what expires meanwhile must not live again.
+        // Checked on each attempt: a key that expired meanwhile must not come back.
         let Ok(ttl) = lives.ttl(node.wall_ms()) else { return Ok(Fate::Expired) };
         let (key, value) = (key.clone(), value.clone());
         let error = match node.write(Command::Put { key, value, ttl, condition }, deadline).await {
@@ -457,8 +457,8 @@ async fn store(
     }
 }
 
-/// Waits a moment where a node has too much to do: an import is what it has least need to hurry for. Returns whether
-/// the same may be tried again.
+/// Backs off if the node is overloaded, because imports have the lowest priority. Returns whether
+/// to retry.
 async fn passes(error: &RequestError, deadline: Instant) -> bool {
     // It was certainly not applied.
     let is_busy = matches!(
@@ -472,7 +472,7 @@ async fn passes(error: &RequestError, deadline: Instant) -> bool {
     passes
 }
 
-/// Says that what came is no export that can be imported.
+/// The error for input that does not start with a manifest.
 fn no_manifest(detail: &str) -> Box<Problem> {
     let hint = "send what GET /v1/export answers, or lines like {\"key\": \"a\", \"value\": \"1\"}";
     refused(400, "bad-manifest", "This is no export that can be imported", detail, hint)

@@ -1,7 +1,7 @@
 //! Collections, from an RDB file or a `DUMP` payload to the lines of an import.
 //!
-//! A collection is decoded completely before its first line is sent. So one with an item that a cluster refuses is
-//! left out as a whole.
+//! A collection is fully decoded before its first line is sent, so one with an invalid item is
+//! skipped as a whole.
 
 use std::io::{self, Read};
 use std::str::FromStr;
@@ -12,12 +12,12 @@ use crate::api::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::api::command::Word;
 
-/// Most memory that one collection may take here, and what each word counts for besides its bytes.
+/// Memory limit for one collection, and the overhead counted per word.
 pub(super) const COLLECTION_BYTES_MAX: u64 = 2 << 30;
 const WORD_OVERHEAD_BYTES: u64 = 64;
 /// Longest listpack, ziplist or intset.
 const COMPACT_BYTES_MAX: u64 = 16 << 20;
-/// Most bytes of a field and its value together, so that their line fits even if every byte is escaped.
+/// Maximum bytes of a field and its value together, so that their line fits even if every byte is escaped.
 const PAIR_BYTES_MAX: usize = VALUE_BYTES_MAX + (64 << 10);
 /// A line takes no more items once it counts for this much.
 const LINE_BYTES_MAX: u64 = 256 << 10;
@@ -32,7 +32,7 @@ pub(super) struct Reader<'a, R> {
     pub(super) input: &'a mut Packed<R>,
     kind: &'static str,
     lines: Vec<Line>,
-    /// What all lines count for, and the count from which on an item begins a new one.
+    /// The size of all lines, and the size at which a new line starts.
     bytes: u64,
     line_end: u64,
     /// Why it cannot be imported. The rest is still read, to find the next key.
@@ -76,7 +76,7 @@ pub(super) fn read<R: Read>(
     Ok(Some(reader.unfit.map_or(Held::Collection(reader.lines), Held::Unfit)))
 }
 
-/// Says that a collection is past [`COLLECTION_BYTES_MAX`].
+/// Reports that a collection is past [`COLLECTION_BYTES_MAX`].
 pub(super) fn too_large() -> String {
     format!("of more than {} GiB", COLLECTION_BYTES_MAX >> 30)
 }

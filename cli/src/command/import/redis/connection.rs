@@ -1,4 +1,4 @@
-//! A connection to a Redis server: where it is, what is sent, and what is answered.
+//! A minimal Redis client: address parsing, commands and replies.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -26,7 +26,7 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Where a server is, and how to log in.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Address {
-    /// What it is called: all but what is secret.
+    /// Its display name, without credentials.
     pub(super) name: String,
     place: Place,
     pub(super) user: String,
@@ -111,7 +111,7 @@ pub(super) struct Connection {
 pub(super) enum Answer {
     Text(Text),
     Integer(i64),
-    /// So many answers follow.
+    /// An array of this many replies follows.
     List(u64),
     Nothing,
     Refused(String),
@@ -182,8 +182,7 @@ impl Connection {
         })
     }
 
-    /// Reads a string of so many bytes. One that is longer than `bytes_max` is passed over, but for
-    /// its beginning.
+    /// Reads a string of this length, keeping only the first `bytes_max` bytes.
     fn text(&mut self, len: u64, bytes_max: u64) -> io::Result<Text> {
         let mut head = Vec::new();
         self.socket.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(late)?;
@@ -210,7 +209,7 @@ fn strange() -> io::Error {
     io::Error::other("what answers there is no Redis server")
 }
 
-/// Says what it means that a socket would have to wait.
+/// Turns a would-block error into a timeout.
 fn late(error: io::Error) -> io::Error {
     if error.kind() == ErrorKind::WouldBlock {
         return io::Error::other(format!("it was silent for {} s", ANSWER_TIMEOUT.as_secs()));

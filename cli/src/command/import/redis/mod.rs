@@ -1,4 +1,4 @@
-//! Keys of Redis, from a file that it saved or from a server that runs: lines of an import come of them.
+//! Converts Redis keys, from an RDB file or a live server, to import lines.
 //!
 //! ```text
 //!   dump.rdb --> rdb --------+
@@ -26,7 +26,7 @@ mod tests;
 /// How much of a string is read: all of it, if a cluster takes it.
 const TEXT_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
 
-/// A key, and what is under it.
+/// A key and its value.
 #[derive(Debug)]
 struct Entry {
     /// Of the databases of the source, the one that has it.
@@ -36,7 +36,7 @@ struct Entry {
     lives: Lives,
 }
 
-/// What is under a key.
+/// A key's value.
 #[derive(Debug, PartialEq, Eq)]
 enum Held {
     String(Text),
@@ -46,7 +46,7 @@ enum Held {
     Unfit(String),
     /// It is of another type, which has this name in Redis.
     Other(String),
-    /// The server does not show it, and says this.
+    /// The server refused to return it, with this error.
     Refused(String),
 }
 
@@ -58,7 +58,7 @@ struct Text {
     len: u64,
 }
 
-/// How long a key lives.
+/// A key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lives {
     ForEver,
@@ -79,7 +79,7 @@ impl Text {
 }
 
 impl Entry {
-    /// Returns the lines that make a cluster store this, or why it cannot: what follows "left out keys".
+    /// Returns the import lines, or the reason that follows "left out keys".
     fn lines(self) -> Result<Vec<Line>, String> {
         if self.key.len == 0 {
             return Err("whose name is empty".to_owned());
@@ -110,7 +110,7 @@ impl Entry {
         Ok(lines)
     }
 
-    /// Returns the same, or counts it as left out.
+    /// Returns the import lines, or counts the key as skipped.
     fn taken(self, left: &mut SkippedKeys) -> Option<Vec<Line>> {
         let key = self.key.head.clone();
         self.lines().map_err(|why| left.add(&why, &key)).ok()
@@ -122,7 +122,7 @@ pub(super) struct Dump {
     /// Nothing once it is read.
     rdb: Option<Rdb>,
     pub(super) left: SkippedKeys,
-    /// Why there is no more of it, if that is not its end.
+    /// The error that ended it early, if any.
     pub(super) broken: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The bytes of an RDB file: numbers and strings as Redis packs them, summed up as they are read.
+//! RDB's encodings of lengths and strings, checksummed as they are read.
 //!
 //! ```text
 //!   number   00 6 bits | 01 14 bits | 0x80 u32 | 0x81 u64                             big-endian
@@ -7,7 +7,7 @@
 //!            0xc3 | number: how many bytes it is packed into | number: how many it has | LZF
 //! ```
 //!
-//! The compact encodings in which Redis keeps small collections, and the nodes of lists and streams.
+//! The compact encodings of small collections, and of the nodes of lists and streams:
 //!
 //! ```text
 //!   listpack   bytes u32 | count u16 | (item | its length) ... | 0xff                       little-endian
@@ -15,7 +15,7 @@
 //!   intset     width u32 | count u32 | integer ...
 //! ```
 //!
-//! Nodes decode the same for `RESTORE`, but this crate depends on none of theirs (decision 8).
+//! The server decodes the same for `RESTORE`, but this crate must not depend on it (decision 8).
 
 use std::io::{self, ErrorKind, Read};
 
@@ -26,7 +26,7 @@ use super::{TEXT_BYTES_MAX, Text};
 
 static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// What is read.
+/// An RDB reader.
 pub(super) struct Packed<R> {
     input: R,
     sum: Digest<'static, u64, Table<16>>,
@@ -37,11 +37,11 @@ pub(super) struct Packed<R> {
 /// What a string begins with.
 enum Length {
     Bytes(u64),
-    /// It is packed, in this way.
+    /// A specially encoded string.
     Packed(u8),
 }
 
-/// Says that something cannot be what it should be.
+/// The error for corrupt data.
 pub(super) fn garbled(what: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
@@ -65,21 +65,21 @@ impl<R: Read> Packed<R> {
         self.sum.clone().finalize()
     }
 
-    /// Reads so many bytes.
+    /// Reads this many bytes.
     pub(super) fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         self.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// Reads so many bytes, and takes memory for no more than there are.
+    /// Reads this many bytes, allocating only as data arrives.
     pub(super) fn bytes(&mut self, count: u64) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let read = self.take(count).read_to_end(&mut bytes)?;
         if (read as u64) < count { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes) }
     }
 
-    /// Passes over so many bytes.
+    /// Skips this many bytes.
     pub(super) fn pass(&mut self, count: u64) -> io::Result<()> {
         let passed = io::copy(&mut self.take(count), &mut io::sink())?;
         if passed < count { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
@@ -120,7 +120,7 @@ impl<R: Read> Packed<R> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Reads a string. One that is longer than a cluster takes is passed over, but for its beginning.
+    /// Reads a string, keeping only the start of one that exceeds the cluster's limit.
     pub(super) fn text(&mut self) -> io::Result<Text> {
         self.text_within(TEXT_BYTES_MAX)
     }
@@ -143,7 +143,7 @@ impl<R: Read> Packed<R> {
                     self.pass(packed)?;
                     return Ok(Text { head: Vec::new(), len });
                 }
-                // Redis packs where that makes it shorter.
+                // Redis compresses only if that is shorter.
                 let packed = if len < packed { None } else { Some(self.bytes(packed)?) };
                 let unpacked =
                     packed.and_then(|packed| unpack(&packed, usize::try_from(len).ok()?));
@@ -153,7 +153,7 @@ impl<R: Read> Packed<R> {
         }
     }
 
-    /// Passes over a string.
+    /// Skips a string.
     pub(super) fn pass_text(&mut self) -> io::Result<()> {
         let count = match self.length()? {
             Length::Bytes(count) => count,
@@ -173,7 +173,7 @@ fn unknown_packing() -> io::Error {
     garbled("a string is packed in an unknown way")
 }
 
-/// Unpacks LZF into so many bytes. Each step is a run of new bytes, or one of bytes that were there before.
+/// Decompresses LZF to this length. Each step is a literal run or a back-reference.
 fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(len);
     while let Some((step, rest)) = packed.split_first() {
@@ -187,7 +187,7 @@ fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
             let back = low << 8 | usize::from(*packed.split_off_first()?);
             let from = out.len().checked_sub(back + 1)?;
             let count = usize::from(kind) + usize::from(more) + 2;
-            // Where it reaches its own end it repeats itself.
+            // An overlapping reference repeats itself.
             for at in from..from + count {
                 out.push(out[at]);
             }
@@ -251,7 +251,7 @@ pub(super) fn ziplist(input: &[u8]) -> Option<Vec<Vec<u8>>> {
     })
 }
 
-/// Reads the items between a header of so many bytes and the end mark.
+/// Reads the items between a header of this many bytes and the end mark.
 fn items(
     input: &[u8],
     header: usize,

@@ -1,4 +1,4 @@
-//! RDB, which Redis and Valkey save their data as: `dump.rdb`.
+//! Parses RDB files (`dump.rdb`) of Redis and Valkey.
 //!
 //! ```text
 //!   REDIS0011 or VALKEY080 | marks and entries | 0xff | crc64 of all before it, or 0
@@ -6,14 +6,14 @@
 //!   mark    0xf3 to 0xfe | what it says of the next entry, such as when it expires, or of all from here on
 //! ```
 //!
-//! Values of modules and most marks are skipped: see [`Part`].
+//! Module values and most opcodes are skipped: see [`Part`].
 
 use std::io::{self, BufReader, Read};
 
 use super::packed::{Packed, garbled};
 use super::{Entry, Held, Lives, collection};
 
-/// How much of a file tells that it is one: its head, and the first mark.
+/// Bytes needed to detect an RDB file: its magic and first opcode.
 pub(in crate::command::import) const HEAD_BYTES: u64 = 10;
 
 /// Whether a file with this head is one.
@@ -25,7 +25,7 @@ pub(in crate::command::import) fn is_rdb(head: &[u8]) -> bool {
     has_version && head.get(9).is_none_or(|mark| 0xf0 <= *mark)
 }
 
-/// A file on its way.
+/// An RDB file being read.
 pub(super) struct Rdb {
     input: Packed<BufReader<Box<dyn Read>>>,
     is_valkey: bool,
@@ -48,7 +48,7 @@ enum Part {
 
 use Part::{Bytes, Many, Module, Number, Text};
 
-/// Returns what stands behind a mark that is of no use here.
+/// Returns the layout of an opcode that is skipped.
 fn mark_parts(mark: u8, is_valkey: bool) -> Option<&'static [Part]> {
     Some(match (mark, is_valkey) {
         // What modules know of the next key.
@@ -111,7 +111,7 @@ impl Rdb {
     /// Returns the next key, or nothing where the file ends as it should.
     pub(super) fn next(&mut self) -> io::Result<Option<Entry>> {
         let mut lives = Lives::ForEver;
-        // One that was before the beginning of time has passed as well.
+        // A negative time has expired too.
         let until = |ms: i64| Lives::Until(u64::try_from(ms).unwrap_or(0));
         loop {
             let [mark] = self.input.array()?;
@@ -161,7 +161,7 @@ impl Rdb {
         Ok(Entry { database: self.database, key, held, lives })
     }
 
-    /// Passes over a value.
+    /// Skips a value.
     fn pass(&mut self, parts: &[Part]) -> io::Result<()> {
         parts.iter().try_for_each(|part| match part {
             Bytes(count) => self.input.pass(*count),

@@ -1,8 +1,7 @@
-//! A server that runs: its keys in the order of `SCAN`, page by page.
+//! Reads a live Redis server with `SCAN`, page by page.
 //!
-//! It is only read. A key's value and the time it lives are read in one transaction, so that both are of
-//! one moment. What is in memory here, and waits there, is bounded whatever its values are: they are
-//! measured before they are read.
+//! Nothing is written. A key's value and TTL are read in one transaction, so they are consistent.
+//! Values are measured before they are fetched, which bounds memory on both sides.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,7 +21,7 @@ use crate::output::data::SkippedKeys;
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 /// Longest time to live that a cluster takes: a hundred years.
 const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
-/// How many keys a page has, more or less: few enough for the server to list at one go.
+/// The `SCAN` count: small enough not to block the server.
 const PAGE_KEYS: &[u8] = b"1000";
 /// Bytes of values past which no more are asked for at a time.
 const VALUES_BYTES_MAX: u64 = 4 << 20;
@@ -38,17 +37,17 @@ enum Fetch {
     Dump,
 }
 
-/// A server on its way.
+/// A live server being scanned.
 pub(in crate::command::import) struct Server {
     pub(in crate::command::import) name: String,
     connection: Connection,
-    /// Which run of the server this is: after another start its keys have another order.
+    /// The server's run id: scan order changes with a restart.
     run: String,
     /// Keys of the database, about.
     pub(in crate::command::import) keys: u64,
     /// Whether it is one of a cluster, and so has but a part of the keys.
     pub(in crate::command::import) is_of_many: bool,
-    /// The command that tells when a key expires, or in older servers how long it lives.
+    /// The command for a key's expiry time, or its TTL on older servers.
     life: &'static [u8],
     bar: ProgressBar,
     /// Where the next page begins; nothing after the last one.
@@ -58,11 +57,11 @@ pub(in crate::command::import) struct Server {
     /// Keys of the page that are read.
     entries: VecDeque<Entry>,
     left: SkippedKeys,
-    /// Pages that are not imported as a whole: up to which line all before it was imported, and its place.
+    /// Pages not fully imported yet: the last line before each, and its position.
     pages: VecDeque<(u64, Place)>,
 }
 
-/// A place among the keys of a server, from which an import goes on.
+/// A scan position from which an import can resume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::command::import) struct Place {
     run: String,
@@ -72,7 +71,7 @@ pub(in crate::command::import) struct Place {
 }
 
 impl Place {
-    /// Whether both are places among the same keys in the same order.
+    /// Whether both positions belong to the same scan order.
     pub(in crate::command::import) fn is_of(&self, other: &Self) -> bool {
         !self.run.is_empty() && self.run == other.run
     }
@@ -119,13 +118,13 @@ impl Server {
         Ok(server)
     }
 
-    /// Returns where it is before it gives a key.
+    /// Returns the position before the first key.
     pub(in crate::command::import) fn begin(&self) -> Place {
         let cursor = self.cursor.clone().unwrap_or_default();
         Place { run: self.run.clone(), cursor, left: self.left.clone() }
     }
 
-    /// Goes on from a place, and shows by `bar` how far it is.
+    /// Resumes from a position, showing progress on `bar`.
     pub(in crate::command::import) fn go_on(&mut self, place: Place, bar: ProgressBar) {
         self.cursor = Some(place.cursor);
         self.left = place.left;
@@ -137,8 +136,8 @@ impl Server {
         &self.left
     }
 
-    /// Returns from where an import goes on that has all up to this line, and up to which line it has all
-    /// before that place.
+    /// Returns the position to resume from once everything up to this line is imported, and the
+    /// last line before that position.
     pub(in crate::command::import) fn place(&mut self, lines: u64) -> Option<(u64, Place)> {
         while self.pages.get(1).is_some_and(|(before, _)| *before <= lines) {
             self.pages.pop_front();
@@ -171,7 +170,7 @@ impl Server {
         }
     }
 
-    /// Gets the keys of the next page, with the types and sizes of their values.
+    /// Scans the next page, with the types and sizes of its values.
     fn turn(&mut self, cursor: &str) -> io::Result<()> {
         let mut scan = Vec::new();
         push(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", PAGE_KEYS]);
@@ -249,7 +248,7 @@ impl Server {
         {
             bytes += len;
             push(&mut questions, &[b"MULTI"]);
-            // One byte more than is taken, for it may have grown.
+            // One byte over the limit, to notice if it has grown.
             let last = TEXT_BYTES_MAX.to_string();
             match fetch {
                 Fetch::Range => push(&mut questions, &[b"GETRANGE", &key, b"0", last.as_bytes()]),
@@ -304,7 +303,7 @@ impl Server {
     }
 }
 
-/// Shows the password, and chooses the database.
+/// Authenticates and selects the database.
 fn log_in(connection: &mut Connection, address: &Address) -> Result<(), CommandError> {
     let password = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok());
     let mut steps: Vec<Vec<&[u8]>> = Vec::new();
@@ -339,7 +338,7 @@ fn entry(key: Text, held: Held, lives: Lives) -> Entry {
     Entry { database: 0, key, held, lives }
 }
 
-/// Says that a key is not shown. The word that an error begins with is the same for all keys.
+/// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.
 fn refused(said: &str) -> Held {
     Held::Refused(said.split(' ').next().unwrap_or_default().to_owned())
 }
