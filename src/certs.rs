@@ -43,7 +43,7 @@ The same command again renews them. Nodes read new files within seconds, and nee
 /// Validity of a CA, in days.
 const CA_DAYS: u32 = 3650;
 /// How far certificates are backdated, to allow for clock skew.
-const BEGUN: Duration = Duration::hours(1);
+const BACKDATE: Duration = Duration::hours(1);
 /// File modes: world-readable, and owner only.
 const PUBLIC: u32 = 0o644;
 const SECRET: u32 = 0o600;
@@ -81,7 +81,7 @@ pub(crate) struct LocalCertificates {
 
 /// The subject of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Holder<'a> {
+enum Subject<'a> {
     /// A node with these host names.
     Node(&'a [&'a str]),
     Client(&'a str),
@@ -114,9 +114,9 @@ impl LocalCertificates {
 /// Returns the names of the new files, each with the setting that uses it.
 fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
     let nodes: Vec<Vec<&str>> = flags.nodes.iter().map(|node| node.split(',').collect()).collect();
-    let holders = nodes.iter().map(|names| Holder::Node(names));
+    let holders = nodes.iter().map(|names| Subject::Node(names));
     let holders: Vec<_> =
-        holders.chain(flags.clients.iter().map(|it| Holder::Client(it))).collect();
+        holders.chain(flags.clients.iter().map(|it| Subject::Client(it))).collect();
     check(&holders)?;
     let dir = &flags.dir;
     fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
@@ -124,8 +124,8 @@ fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
     let mut made = Vec::new();
     for holder in holders {
         let (name, flag) = match holder {
-            Holder::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
-            Holder::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
+            Subject::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
+            Subject::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
         };
         let key = new_key()?;
         let signed = params(holder, flags.days)?.signed_by(&key, &ca)?;
@@ -136,7 +136,7 @@ fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
 }
 
 /// Rejects names that are invalid in a certificate or would share a file.
-fn check(holders: &[Holder<'_>]) -> anyhow::Result<()> {
+fn check(holders: &[Subject<'_>]) -> anyhow::Result<()> {
     if holders.is_empty() {
         bail!("for whom? Name the hosts of the nodes: steadfast certs db1.example db2.example");
     }
@@ -144,8 +144,8 @@ fn check(holders: &[Holder<'_>]) -> anyhow::Result<()> {
     let mut files = BTreeSet::new();
     for holder in holders {
         let (names, file) = match holder {
-            Holder::Node(names) => (*names, names[0].to_owned()),
-            Holder::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
+            Subject::Node(names) => (*names, names[0].to_owned()),
+            Subject::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
         };
         for name in names {
             let is_name =
@@ -207,16 +207,16 @@ fn ca_params(key: &KeyPair) -> anyhow::Result<CertificateParams> {
     Ok(params)
 }
 
-fn params(holder: Holder<'_>, days: u32) -> anyhow::Result<CertificateParams> {
+fn params(holder: Subject<'_>, days: u32) -> anyhow::Result<CertificateParams> {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     let (name, reached_by, purposes) = match holder {
-        Holder::Node(names) => {
+        Subject::Node(names) => {
             // For clients on the node's own machine.
             let all = names.iter().chain(&["localhost", "127.0.0.1", "::1"]);
             let all: BTreeSet<_> = all.map(|&name| name.to_owned()).collect();
             (names[0], all.into_iter().collect(), vec![ServerAuth, ClientAuth])
         }
-        Holder::Client(name) => (name, Vec::new(), vec![ClientAuth]),
+        Subject::Client(name) => (name, Vec::new(), vec![ClientAuth]),
     };
     let mut params = valid_for(days, reached_by)?;
     params.distinguished_name.push(DnType::CommonName, name);
@@ -230,7 +230,7 @@ fn valid_for(days: u32, reached_by: Vec<String>) -> anyhow::Result<CertificatePa
     let now = i64::try_from(SystemClock.wall_ms() / 1_000)?;
     let now = OffsetDateTime::from_unix_timestamp(now)?;
     let mut params = CertificateParams::new(reached_by)?;
-    params.not_before = now - BEGUN;
+    params.not_before = now - BACKDATE;
     params.not_after = now + Duration::days(days.into());
     params.distinguished_name = rcgen::DistinguishedName::new();
     Ok(params)
@@ -263,7 +263,7 @@ pub(crate) fn for_test(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
 #[cfg(test)]
 pub(crate) fn expired(dir: &Path, node: &str) -> anyhow::Result<()> {
     let (ca, key) = (ca(dir, false)?, new_key()?);
-    let mut params = params(Holder::Node(&[node]), 1)?;
+    let mut params = params(Subject::Node(&[node]), 1)?;
     params.not_before -= Duration::days(9);
     params.not_after = params.not_before + Duration::days(7);
     let text = params.signed_by(&key, &ca)?.pem() + &key.serialize_pem();

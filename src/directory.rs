@@ -39,7 +39,7 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
     if !data.is_dir() {
         bail!("{} is no directory; give another with --data", data.display());
     }
-    if let Err(error) = close(data) {
+    if let Err(error) = restrict(data) {
         let data = data.display();
         tracing::warn!(
             %data,
@@ -50,7 +50,7 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
 }
 
 /// Removes group and other permissions where possible: older releases and operators granted some.
-fn close(data: &Path) -> io::Result<()> {
+fn restrict(data: &Path) -> io::Result<()> {
     let metadata = fs::metadata(data)?;
     // A directory owned by another user is open on purpose, as with a shared volume.
     if is_open(&metadata) && metadata.uid() == geteuid().as_raw() {
@@ -61,7 +61,7 @@ fn close(data: &Path) -> io::Result<()> {
         }
         fs::set_permissions(data, Permissions::from_mode(0o700))?;
     }
-    KEPT.iter().try_for_each(|name| close_all(&data.join(name)))
+    KEPT.iter().try_for_each(|name| restrict_tree(&data.join(name)))
 }
 
 /// Whether the directory holds only a node's files: it might be `/tmp` or a home directory.
@@ -78,7 +78,7 @@ fn is_for_a_node(data: &Path) -> io::Result<bool> {
 }
 
 /// Restricts a file or a directory tree to its owner, without following links.
-fn close_all(path: &Path) -> io::Result<()> {
+fn restrict_tree(path: &Path) -> io::Result<()> {
     let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         metadata => metadata?,
@@ -92,7 +92,7 @@ fn close_all(path: &Path) -> io::Result<()> {
     }
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
-            close_all(&entry?.path())?;
+            restrict_tree(&entry?.path())?;
         }
     }
     Ok(())
@@ -128,7 +128,7 @@ mod tests {
             open_to_all(&path, before);
         }
         open_to_all(&data, 0o755);
-        close(&data).expect("it is ours");
+        restrict(&data).expect("it is ours");
         let modes = ["", "identity", "log", "log/1.log"].map(|name| mode(&data.join(name)));
         assert_eq!(modes, [0o700, 0o600, 0o700, 0o600]);
     }
@@ -138,7 +138,7 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         fs::write(root.path().join("somebody's"), "x").expect("there is room");
         open_to_all(root.path(), 0o777);
-        let error = close(root.path()).expect_err("it is said");
+        let error = restrict(root.path()).expect_err("it is said");
         assert!(error.to_string().contains("left as it is"), "{error}");
         assert_eq!(mode(root.path()), 0o777);
     }

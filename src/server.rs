@@ -43,7 +43,7 @@ const BLOCKING_TIMEOUT: Duration = Duration::from_millis(250);
 /// Runs a node until it is told to stop, or must.
 pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
     if let Some(parent) = flags.parent {
-        die_with(parent)?;
+        die_with_parent(parent)?;
     }
     become_a_mutant()?;
     let container_bytes = memory::cgroup_limit_bytes();
@@ -56,7 +56,7 @@ pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
         }
     }
     let tls = config.tls.clone().map(Tls::load).transpose()?;
-    let files = take_all_files();
+    let files = raise_file_limit();
     directory::prepare(&config.data)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -90,7 +90,7 @@ fn become_a_mutant() -> Result<(), mutant::Refused> {
 
 /// Has the kernel kill this process when its parent dies. SIGKILL works even on a stopped process,
 /// and the log is crash-safe.
-fn die_with(parent: i32) -> anyhow::Result<()> {
+fn die_with_parent(parent: i32) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .context("the system does not end this process with its parent")?;
     // The parent may already be dead.
@@ -102,7 +102,7 @@ fn die_with(parent: i32) -> anyhow::Result<()> {
 
 /// Raises the open-file limit to the hard limit, because the default is often below the connection
 /// limit. Returns it, if finite.
-fn take_all_files() -> Option<u64> {
+fn raise_file_limit() -> Option<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };
     match setrlimit(Resource::Nofile, raised) {
@@ -122,7 +122,7 @@ async fn serve(
     threads: Threads,
 ) -> anyhow::Result<()> {
     let mut stop = Stop::new()?;
-    outlive_hangups()?;
+    ignore_sighup()?;
     let gate = Arc::new(Gate::new(open_audit_log(&config)?));
     let (http, memory) = (config.http, Memory::new(config.memory_limit_bytes));
     let listener = TcpListener::bind(http).await.with_context(|| {
@@ -169,14 +169,14 @@ async fn serve(
     if node.cluster().is_none() {
         tracing::info!("{next}");
     }
-    tell_manager(&NotifyState::Ready);
+    notify_systemd(&NotifyState::Ready);
     tokio::select! {
         why = node.failed() => bail!("this node must not go on and has stopped: {why}"),
         why = server.failed() => bail!("no client can connect any more: {why}"),
         () = any_failed(&mut redis) => bail!("no Redis client can connect any more"),
         name = stop.next() => tracing::info!("{name}: stopping"),
     }
-    tell_manager(&NotifyState::Stopping);
+    notify_systemd(&NotifyState::Stopping);
     tokio::select! {
         () = shutdown(server, redis, &node) => Ok(()),
         name = stop.next() => bail!("{name} again: stopped at once, leadership not handed over"),
@@ -234,7 +234,7 @@ async fn shutdown(server: Server, redis: Vec<resp::Server>, node: &Node) {
 
 /// Notifies systemd, if present. The node counts as ready once it responds, because bootstrap waits
 /// for that.
-fn tell_manager(state: &NotifyState<'_>) {
+fn notify_systemd(state: &NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(std::slice::from_ref(state)) {
         tracing::warn!(%error, %state, "the service manager cannot be told");
     }
@@ -276,7 +276,7 @@ fn seams(data: &Path, tls: Option<Tls>, threads: Threads) -> anyhow::Result<Seam
 }
 
 /// Ignores SIGHUP, which is sent when a terminal closes and by tools that expect a reload.
-fn outlive_hangups() -> anyhow::Result<()> {
+fn ignore_sighup() -> anyhow::Result<()> {
     let mut hangups =
         signal(SignalKind::hangup()).context("the system lets no signal be handled")?;
     drop(spawn(async move {

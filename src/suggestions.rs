@@ -51,7 +51,7 @@ const GROUPS: [&str; 4] = ["cluster", "node", "placement", "shard"];
 
 /// Replaces clap's suggestion with the likely intended command. `typed`: all arguments.
 pub(crate) fn guided(mut error: clap::Error, typed: &[String]) -> clap::Error {
-    hush(&mut error);
+    hide_hidden_commands(&mut error);
     let meant = if error.kind() == ErrorKind::InvalidSubcommand {
         meant_command(&error, typed)
     } else {
@@ -105,7 +105,7 @@ pub(crate) fn all_operations() -> String {
 }
 
 /// Removes hidden commands from the error's suggestions.
-fn hush(error: &mut clap::Error) {
+fn hide_hidden_commands(error: &mut clap::Error) {
     let commands = command_line();
     let is_hidden =
         |name: &String| commands.find_subcommand(name).is_some_and(clap::Command::is_hide_set);

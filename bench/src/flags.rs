@@ -259,9 +259,9 @@ mod tests {
             Err(error) => error.to_string(),
             Ok(args) => {
                 let ran = args.load.run(&args.globals, &AtomicBool::new(true));
-                let trouble = ran.expect_err("bad words");
-                assert_eq!(trouble.exit, steadfast_cli::exit::Exit::Usage, "{words:?}");
-                trouble.to_text()
+                let error = ran.expect_err("bad words");
+                assert_eq!(error.exit, steadfast_cli::exit::Exit::Usage, "{words:?}");
+                error.to_text()
             }
         }
     }

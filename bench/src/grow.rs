@@ -163,11 +163,11 @@ impl Flags {
         let protocol = if self.pipelined { Protocol::Redis } else { Protocol::Http };
         let (filled_at, shape) = fleet.target(&[protocol], Route::Leader, &writes.shape)?;
         let filled = Load { shape, ..writes.clone() }.fill(new, &filled_at, site.stop)?;
-        site.go_on()?;
+        site.check_interrupted()?;
         let used = fleet.usage()?.since(before);
         let run = |load: &Load| -> Result<Outcome, BenchError> {
             let outcome = load.run(&target, site.stop, |_| {})?;
-            site.go_on()?;
+            site.check_interrupted()?;
             Ok(outcome)
         };
         let written = run(&writes)?;

@@ -218,9 +218,9 @@ fn main() -> ExitCode {
     } else {
         stop_on_signals().and_then(|stop| args.run(&stop))
     };
-    let exit = ended.unwrap_or_else(|trouble| {
-        flags::say(&format!("{}\n", trouble.to_text()));
-        trouble.exit
+    let exit = ended.unwrap_or_else(|error| {
+        flags::say(&format!("{}\n", error.to_text()));
+        error.exit
     });
     exit.into()
 }

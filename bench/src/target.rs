@@ -24,7 +24,7 @@ use crate::wire::redis::{self, Reply};
 use crate::wire::{Asked, Garbage, Protocol, Shape, Verdict, Wire};
 
 /// Timeout for setup requests.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
 
@@ -144,13 +144,13 @@ impl Endpoint {
     }
 
     /// Sends bytes on a connection of its own, and returns what `parse` finds in the answer.
-    fn converse<T>(
+    fn round_trip<T>(
         &self,
         request: &[u8],
         parse: impl FnMut(&[u8]) -> Result<Option<T>, Garbage>,
     ) -> Result<T, String> {
-        let stream = TcpStream::connect_timeout(&self.address, PATIENCE)
-            .and_then(|stream| stream.set_read_timeout(Some(PATIENCE)).map(|()| stream))
+        let stream = TcpStream::connect_timeout(&self.address, SETUP_TIMEOUT)
+            .and_then(|stream| stream.set_read_timeout(Some(SETUP_TIMEOUT)).map(|()| stream))
             .map_err(|error| error.to_string())?;
         match self.begin_tls().map_err(|error| error.to_string())? {
             Some(tls) => exchange(StreamOwned::new(tls, stream), request, parse),
@@ -167,7 +167,7 @@ impl Endpoint {
     ) -> Result<Vec<u8>, String> {
         let method = if body.is_empty() { "GET" } else { "POST" };
         let request = http::head(method, target, &self.name, token, body.len()) + body;
-        let (status, body) = self.converse(request.as_bytes(), |bytes| {
+        let (status, body) = self.round_trip(request.as_bytes(), |bytes| {
             Ok(http::response(bytes)?.map(|it| (it.status, it.body.into_owned())))
         })?;
         if status == 200 {
@@ -189,7 +189,7 @@ impl Endpoint {
 
     /// Sends a command in the Redis protocol, and returns the text that answers it.
     pub(crate) fn ask_redis(&self, words: &[&[u8]]) -> Result<String, String> {
-        self.converse(&redis::command(words), |bytes| {
+        self.round_trip(&redis::command(words), |bytes| {
             let Some((reply, _)) = redis::reply(bytes, 0)? else { return Ok(None) };
             match reply {
                 Reply::Bulk(Some(text)) | Reply::Simple(text) => {
@@ -213,7 +213,7 @@ impl Endpoint {
         if !wire.greeting.is_empty() {
             expected.push(Asked::Greeting);
         }
-        let verdict = self.converse(&request, |mut bytes| {
+        let verdict = self.round_trip(&request, |mut bytes| {
             for (left, asked) in expected.iter().enumerate().rev() {
                 let Some(answer) = wire.answer(bytes, *asked)? else { return Ok(None) };
                 let is_refused = matches!(&answer.verdict, Verdict::Wrong(_));
@@ -390,7 +390,7 @@ fn redis_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led, Str
     request.extend_from_slice(&redis::command(&[b"CLUSTER", b"SLOTS"]));
     let mut why = "nobody was asked".to_owned();
     for endpoint in endpoints {
-        let led = endpoint.converse(&request, |mut bytes| {
+        let led = endpoint.round_trip(&request, |mut bytes| {
             if token.is_some() {
                 let Some((_, length)) = redis::reply(bytes, 0)? else { return Ok(None) };
                 bytes = &bytes[length..];
@@ -438,8 +438,8 @@ mod tests {
         let endpoint = Endpoint::new(" http://127.0.0.1:7301/ ", None).expect("good");
         assert_eq!(endpoint.name, "127.0.0.1:7301");
         for bad in ["", "127.0.0.1", "127.0.0.1:99999", "a b:1"] {
-            let trouble = Endpoint::new(bad, None).expect_err(bad).to_text();
-            assert!(trouble.contains("HOST:PORT"), "{trouble}");
+            let error = Endpoint::new(bad, None).expect_err(bad).to_text();
+            assert!(error.contains("HOST:PORT"), "{error}");
         }
     }
 

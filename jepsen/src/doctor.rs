@@ -96,7 +96,7 @@ fn best(found: &Probe) -> Kind {
 
 /// How long strace may take to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What cannot be done here, and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -211,7 +211,7 @@ async fn try_tracing() -> Result<(), EnvError> {
     let tracer = fail_syncs(idle.id());
     let deadline = Instant::now() + ATTACH_MAX;
     while !is_traced(idle.id()) && Instant::now() < deadline && tracer.is_ok() {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let traced = is_traced(idle.id());
     // Both fail only if the child has ended, which is what is wanted.

@@ -37,7 +37,7 @@ use steadfast_cli::output::style::Format;
 use tokio::time::Instant;
 
 use crate::checker::{Results, Verdict};
-use crate::command::run::{time, to_its_end};
+use crate::command::run::{run_interruptibly, time};
 use crate::command::{self, CommandError, print, say};
 use crate::doctor::Setup;
 use crate::env::Kind;
@@ -147,10 +147,10 @@ impl Cell {
 }
 
 /// A leader is cut off for longer than it takes to elect another.
-const LEADER_APART: Faults = Faults::Laid(5000, &[(500, 3500, Partition, Target::Leader(1))]);
+const LEADER_ISOLATED: Faults = Faults::Laid(5000, &[(500, 3500, Partition, Target::Leader(1))]);
 /// A leader is paused mid-round, with responses in flight, until another is elected; it then sees
 /// those responses and the queued reads at once.
-const LEADER_STANDS_STILL: Faults = Faults::Laid(3000, &[(500, 1900, Pause, Target::Leader(1))]);
+const LEADER_PAUSED: Faults = Faults::Laid(3000, &[(500, 1900, Pause, Target::Leader(1))]);
 /// A leader is cut off while the others die and come back at once.
 const VOTERS_RESTART: Faults = Faults::Laid(
     7000,
@@ -180,22 +180,22 @@ const VOTER_DIES: Faults = Faults::Laid(9000, &forgets_a_vote(Kill));
 ///
 /// All hunts.
 pub const MATRIX: &[Cell] = &[
-    cell("follower-read", "linearizable", Register, LEADER_APART),
-    cell("no-read-index", "linearizable", Register, LEADER_APART),
+    cell("follower-read", "linearizable", Register, LEADER_ISOLATED),
+    cell("no-read-index", "linearizable", Register, LEADER_ISOLATED),
     // One shard, because a page needs the leaders of all.
-    cell("no-read-index", "set", Set, LEADER_APART).on_shards(1),
+    cell("no-read-index", "set", Set, LEADER_ISOLATED).on_shards(1),
     // Many clients, so that some have requests queued when it resumes.
-    cell("read-joins-round", "linearizable", Register, LEADER_STANDS_STILL)
+    cell("read-joins-round", "linearizable", Register, LEADER_PAUSED)
         .for_s(30)
         .on_shards(1)
         .with_clients(45),
-    cell("lease-too-long", "linearizable", Register, LEADER_APART),
+    cell("lease-too-long", "linearizable", Register, LEADER_ISOLATED),
     Cell {
         settings: &[(ELECTION_MS_MAX, "5000")],
         ..cell("no-restart-guard", "linearizable", Register, VOTERS_RESTART).for_s(21)
     },
-    cell("ack-before-quorum", "set", Set, LEADER_APART),
-    cell("ack-before-quorum", "bank", Bank, LEADER_APART),
+    cell("ack-before-quorum", "set", Set, LEADER_ISOLATED),
+    cell("ack-before-quorum", "bank", Bank, LEADER_ISOLATED),
     cell("ack-before-fsync", "set", Set, POWER),
     cell("ack-before-fsync", "", Set, KILLS).missed(),
     cell("no-fsync", "set", Set, POWER),
@@ -232,9 +232,9 @@ pub const MATRIX: &[Cell] = &[
         Set,
         Faults::Laid(5000, &[(500, 2500, SyncError, Target::Leader(1))]),
     ),
-    cell("cas-before-replication", "linearizable", Register, LEADER_APART),
-    cell("cas-before-replication", "bank", Bank, LEADER_APART),
-    cell("timeout-as-failure", "set", Set, LEADER_APART),
+    cell("cas-before-replication", "linearizable", Register, LEADER_ISOLATED),
+    cell("cas-before-replication", "bank", Bank, LEADER_ISOLATED),
+    cell("timeout-as-failure", "set", Set, LEADER_ISOLATED),
     cell(
         "wiped-node-returns",
         "old-directory",
@@ -440,7 +440,7 @@ impl Mutants {
         let folder = command::run::folder(self.dir.as_deref(), "mutants", self.seed)
             .map_err(CommandError::Asked)?;
         say(&format!("seed {}, in {}", self.seed, folder.display()));
-        let rows = to_its_end(async { Ok(self.hunt_all(&setup, &folder).await) })?;
+        let rows = run_interruptibly(async { Ok(self.hunt_all(&setup, &folder).await) })?;
         let text = serde_json::to_vec_pretty(&json!({ "rows": rows })).expect("it becomes JSON");
         command::check::write(folder.join("mutants.json"), &text)?;
         if globals.output == Format::Json {

@@ -17,7 +17,7 @@ use crate::workload::{self, Machine};
 /// Timeout for a node's view.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between polls of the nodes' identities.
-const ROLL_INTERVAL: Duration = Duration::from_millis(300);
+const IDENTITY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Asks nodes.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl Observer {
     /// Does so again and again, until dropped.
     pub async fn watch_nodes(&self, machines: &[Machine]) -> Infallible {
         loop {
-            tokio::time::sleep(ROLL_INTERVAL).await;
+            tokio::time::sleep(IDENTITY_INTERVAL).await;
             self.learn_nodes(machines).await;
         }
     }
@@ -110,7 +110,7 @@ impl Observer {
 
     /// Returns whether every machine answers, all nodes of the cluster but `out` are on them and ready, and
     /// every shard is led.
-    pub async fn is_whole(&self, out: usize) -> bool {
+    pub async fn is_healthy(&self, out: usize) -> bool {
         let views = self.views().await;
         let members: Vec<_> = views.iter().filter(|(_, view)| view.cluster.is_some()).collect();
         let is_ready = |view: &ClusterView| {
@@ -168,7 +168,7 @@ impl Compare {
                 tokio::time::sleep(WATCH_INTERVAL).await;
                 let members = self.nodes.iter().filter(|node| node.node().is_some());
                 let members: Vec<_> = members.cloned().collect();
-                let mut seen = self.look(shard, &members).await;
+                let mut seen = self.poll_replicas(shard, &members).await;
                 seen.retain(|replica| replica.hash.is_some());
                 if 1 < seen.len() {
                     self.recorder.compare(shard, seen);
@@ -193,7 +193,7 @@ impl Compare {
             }
             asked.extend(voters.iter().filter_map(Machine::node));
             loop {
-                let seen = self.look(shard, &voters).await;
+                let seen = self.poll_replicas(shard, &voters).await;
                 let first = seen.first().and_then(|replica| replica.as_of);
                 let settled = first.is_some() && seen.iter().all(|it| it.as_of == first);
                 let last = settled || deadline < Instant::now();
@@ -210,7 +210,7 @@ impl Compare {
     }
 
     /// Asks these nodes for their replica of a shard, all at once.
-    async fn look(&self, shard: u32, nodes: &[Machine]) -> Vec<Replica> {
+    async fn poll_replicas(&self, shard: u32, nodes: &[Machine]) -> Vec<Replica> {
         let mut asked = JoinSet::new();
         // Note the node id now: it may change before the response.
         let nodes = nodes.iter().filter_map(|node| Some((node.node()?, &node.endpoint)));

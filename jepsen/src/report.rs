@@ -497,7 +497,7 @@ pub fn describe(history: &History, operation: &Operation) -> String {
             format!("transfer {asked} in {key}: {}", accounts(&operation.accounts))
         }
         Function::Balances => {
-            let seen = operation.told().map(|(_, answer)| accounts(&answer.accounts));
+            let seen = operation.response().map(|(_, answer)| accounts(&answer.accounts));
             format!("balances of {key}: {}", seen.unwrap_or("?".to_owned()))
         }
         Function::Fault | Function::Heal | Function::Compare | Function::End => String::new(),

@@ -247,7 +247,7 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     let schedule = options.schedule.clone().unwrap_or_else(|| {
         Schedule::draw(&nemeses, options.nodes, options.shards, main_ms, options.seed)
     });
-    let mut settings = set_down(options, &schedule)?;
+    let mut settings = write_plan(options, &schedule)?;
     let changes_members = schedule.kinds().contains(&Nemesis::Membership);
     let spares = if changes_members { SPARES } else { 0 };
     let mut env = environment(options, spares).await?;
@@ -282,7 +282,7 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
         driver.heal().await?;
         let restless = driver.settle().await?;
         let (left, observer, out) = left(&driver.env, &machines)?;
-        let served = wait_whole(&observer, out).await.filter(|_| restless.is_none());
+        let served = wait_healthy(&observer, out).await.filter(|_| restless.is_none());
         // Nodes being ready does not mean that every shard has served a client yet.
         tokio::time::sleep(options.healthy).await;
         Workload::finish(&shared, clients).await;
@@ -340,7 +340,7 @@ fn left(env: &Env, machines: &[Machine]) -> Result<(Vec<u32>, Observer, usize), 
 }
 
 /// Writes the schedule and the checker settings before the run starts.
-fn set_down(options: &Options, schedule: &Schedule) -> Result<Settings, RunError> {
+fn write_plan(options: &Options, schedule: &Schedule) -> Result<Settings, RunError> {
     write_json(&options.folder.join(SCHEDULE), &json!(schedule))?;
     let mut settings = options.settings(schedule);
     settings.minima.shards = options.shards;
@@ -407,7 +407,7 @@ async fn finish(
     // Concurrently: each may take seconds to drain its clients.
     for node in &mut env.nodes {
         if !node.reap() {
-            node.ask_to_end();
+            node.terminate();
         }
     }
     for node in &mut env.nodes {
@@ -453,7 +453,7 @@ fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), RunError> {
 
 /// How long the nodes may take to come up, and to serve again.
 const SERVE_MAX: Duration = Duration::from_secs(30);
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts all nodes and makes a cluster of the first so many. The others wait.
 async fn create_cluster(env: &mut Env, count: u32, shards: u32) -> Result<Observer, RunError> {
@@ -481,23 +481,23 @@ async fn create_cluster(env: &mut Env, count: u32, shards: u32) -> Result<Observ
         if deadline < Instant::now() {
             return Err(cluster(&error));
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let observer = Observer::new(&endpoints, None).map_err(|error| cluster(&error))?;
-    match wait_whole(&observer, 0).await {
+    match wait_healthy(&observer, 0).await {
         Some(_) => Ok(observer),
         None => Err(RunError::Cluster(format!("not every node served within {SERVE_MAX:?}"))),
     }
 }
 
 /// Waits until all nodes serve but `out`, which must not go on. Returns how long that took, or `None` if it did not come in time.
-async fn wait_whole(observer: &Observer, out: usize) -> Option<Duration> {
+async fn wait_healthy(observer: &Observer, out: usize) -> Option<Duration> {
     let began = Instant::now();
-    while !observer.is_whole(out).await {
+    while !observer.is_healthy(out).await {
         if SERVE_MAX < began.elapsed() {
             return None;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Some(began.elapsed())
 }

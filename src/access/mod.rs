@@ -158,7 +158,7 @@ impl Gate {
         let salt = user.map(|user| user.salt).unwrap_or_default();
         // A cached password is throttled too: a fast response would reveal a correct guess.
         let guess = self.guesses.turn(actor.source, actor.user.as_deref()).await;
-        if let Some(hash) = self.passwords.recall(salt, password).filter(is_right) {
+        if let Some(hash) = self.passwords.cached(salt, password).filter(is_right) {
             guess.succeeded();
             return Ok(hash);
         }
@@ -167,7 +167,7 @@ impl Gate {
         if !is_right(&hash) {
             return Err(LoginError::Wrong);
         }
-        self.passwords.remember(salt, password, hash);
+        self.passwords.cache(salt, password, hash);
         hashing.succeeded();
         guess.succeeded();
         Ok(hash)
@@ -204,37 +204,37 @@ const CREDIT: Duration = Duration::from_secs(9);
 struct Throttle {
     hasher: RandomState,
     /// For each bucket, when its accumulated delay ends.
-    lines: Box<[Mutex<Instant>]>,
+    buckets: Box<[Mutex<Instant>]>,
 }
 
 /// A permit for one attempt. Other attempts in its bucket wait until it is dropped.
-struct Turn<'a>(MutexGuard<'a, Instant>);
+struct Attempt<'a>(MutexGuard<'a, Instant>);
 
 impl Throttle {
     fn new() -> Self {
         let now = Instant::now();
-        Self { hasher: RandomState::new(), lines: (0..LINES).map(|_| Mutex::new(now)).collect() }
+        Self { hasher: RandomState::new(), buckets: (0..LINES).map(|_| Mutex::new(now)).collect() }
     }
 
     /// Waits until `source` may make an attempt for this user.
-    async fn turn(&self, source: IpAddr, user: Option<&str>) -> Turn<'_> {
+    async fn turn(&self, source: IpAddr, user: Option<&str>) -> Attempt<'_> {
         let network = match source.to_canonical() {
             IpAddr::V4(address) => u128::from(address.to_bits()),
             // One host has a whole /64.
             IpAddr::V6(address) => address.to_bits() >> 64 << 64,
         };
         let line = self.hasher.hash_one((network, user)) % u64::from(LINES);
-        let mut paid_at = self.lines[usize::try_from(line).expect("a small number")].lock().await;
+        let mut paid_at = self.buckets[usize::try_from(line).expect("a small number")].lock().await;
         let owed = paid_at.saturating_duration_since(Instant::now());
         if CREDIT < owed {
             sleep(owed - CREDIT).await;
         }
         *paid_at = Instant::now().max(*paid_at) + PENALTY;
-        Turn(paid_at)
+        Attempt(paid_at)
     }
 }
 
-impl Turn<'_> {
+impl Attempt<'_> {
     /// Refunds only this attempt's penalty, so a valid login buys no extra guesses.
     fn succeeded(mut self) {
         *self.0 -= PENALTY;

@@ -49,11 +49,11 @@ impl Passwords {
     }
 
     /// Returns the cached hash of a correct password.
-    pub(super) fn recall(&self, salt: [u8; 16], password: &[u8]) -> Option<SecretHash> {
+    pub(super) fn cached(&self, salt: [u8; 16], password: &[u8]) -> Option<SecretHash> {
         self.remembered().get(&hash_token(&[&salt, password].concat())).copied()
     }
 
-    pub(super) fn remember(&self, salt: [u8; 16], password: &[u8], hash: SecretHash) {
+    pub(super) fn cache(&self, salt: [u8; 16], password: &[u8], hash: SecretHash) {
         let mut remembered = self.remembered();
         if remembered.len() == REMEMBERED_MAX {
             remembered.clear();

@@ -120,7 +120,7 @@ async fn live(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     let access = &Access { token_file, certificates: certificates.transpose()? };
     let mut nodes = startup::nodes(&place, shape, &program, access)?;
     let raised = tokio::select! {
-        raised = startup::raise(&mut nodes, shape) => raised?,
+        raised = startup::start_cluster(&mut nodes, shape) => raised?,
         name = signals.ending.next() => {
             say(&format!("{name}: ending before the cluster was up"));
             return Ok(());
@@ -142,7 +142,7 @@ fn say(text: &str) {
 }
 
 /// Returns the name that this program was invoked by.
-fn typed_program() -> String {
+fn program_name() -> String {
     std::env::args().next().unwrap_or_else(|| "steadfast".to_owned())
 }
 

@@ -17,7 +17,7 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use steadfast_cli::client::curl::quoted;
 
-use super::{Access, Flags, typed_program};
+use super::{Access, Flags, program_name};
 
 /// The file in a persistent directory that describes its cluster.
 const SHAPE_FILE: &str = "dev.toml";
@@ -90,7 +90,7 @@ impl Place {
             access.token_file.as_deref().map(|file| format!(" --token-file {}", word(file)));
         let token = token.unwrap_or_default();
         let tls = if access.certificates.is_some() { " --tls" } else { "" };
-        format!("{} dev --data {}{tls}{token}", typed_program(), word(self.path()))
+        format!("{} dev --data {}{tls}{token}", program_name(), word(self.path()))
     }
 }
 

@@ -192,7 +192,7 @@ impl Node {
     }
 
     /// Returns the last lines that it wrote.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         let read = || -> io::Result<Vec<u8>> {
             let mut file = File::open(&self.log)?;
             let length = fs::metadata(&self.log)?.len();

@@ -20,7 +20,7 @@ keys: k  kill -9 the node that leads most shards    r  restart what is down
          or let it go on                            q  quit    ?  this
       a digit before k, r or p chooses the node: 2k";
 /// How often to poll for recovery.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long recovery may take before that is reported.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);
 /// How long nodes get to shut down: slightly more than their own timeout.
@@ -39,18 +39,18 @@ enum UserCommand {
 
 /// Parses key presses: a command, optionally preceded by a node number.
 #[derive(Debug, Default)]
-struct Reader {
+struct KeyParser {
     node: Option<u16>,
 }
 
 /// The recovery that is awaited after a fault.
 #[derive(Clone, Copy, Debug)]
-struct Watch {
+struct Recovery {
     since: Instant,
     goal: Goal,
 }
 
-impl Reader {
+impl KeyParser {
     /// Returns a key's command and target node. `None`: incomplete so far.
     fn read(&mut self, key: u8) -> Option<(UserCommand, Option<u16>)> {
         let wish = match key {
@@ -81,8 +81,8 @@ pub(super) async fn run(nodes: &mut Nodes, signals: &mut Signals, no_color: bool
         None => say("no terminal, no keys: it runs until SIGTERM or SIGINT"),
     }
     let next = if keys.is_some() { "`r` restarts it" } else { "start dev again to have it back" };
-    let mut reader = Reader::default();
-    let mut watch: Option<Watch> = None;
+    let mut reader = KeyParser::default();
+    let mut watch: Option<Recovery> = None;
     loop {
         tokio::select! {
             name = signals.ending.next() => {
@@ -97,10 +97,10 @@ pub(super) async fn run(nodes: &mut Nodes, signals: &mut Signals, no_color: bool
             key = next_key(&mut keys) => match reader.read(key) {
                 None => {}
                 Some((UserCommand::Quit, _)) => return,
-                Some((wish, node)) => watch = obey(nodes, wish, node, no_color).await.or(watch),
+                Some((wish, node)) => watch = execute(nodes, wish, node, no_color).await.or(watch),
             },
-            () = sleep(LOOK_INTERVAL), if watch.is_some() => {
-                watch = look(nodes, watch.take()).await;
+            () = sleep(POLL_INTERVAL), if watch.is_some() => {
+                watch = poll_recovery(nodes, watch.take()).await;
             }
         }
     }
@@ -119,29 +119,29 @@ async fn next_key(keys: &mut Option<Keys>) -> u8 {
 }
 
 /// Executes a command. Returns the recovery to wait for.
-async fn obey(
+async fn execute(
     nodes: &mut Nodes,
     wish: UserCommand,
     chosen: Option<u16>,
     no_color: bool,
-) -> Option<Watch> {
+) -> Option<Recovery> {
     let count = nodes.each.len();
     if let Some(none) = chosen.filter(|&id| count < usize::from(id)) {
         say(&format!("there is no node {none}, only 1 to {count}"));
         return None;
     }
-    let led = Some(Watch { since: Instant::now(), goal: Goal::Leader });
+    let led = Some(Recovery { since: Instant::now(), goal: Goal::Leader });
     match wish {
-        UserCommand::Kill => disturb(nodes, chosen, Node::kill, "killed").await.and(led),
+        UserCommand::Kill => inject_fault(nodes, chosen, Node::kill, "killed").await.and(led),
         UserCommand::Freeze => {
             let frozen =
                 |node: &&mut Node| node.is_frozen() && chosen.is_none_or(|id| id == node.id);
             if let Some(node) = nodes.each.iter_mut().find(frozen) {
                 node.toggle_frozen();
                 say(&format!("node {} goes on", node.id));
-                return Some(Watch { since: Instant::now(), goal: Goal::Healthy });
+                return Some(Recovery { since: Instant::now(), goal: Goal::Healthy });
             }
-            disturb(nodes, chosen, Node::toggle_frozen, "stopped").await.and(led)
+            inject_fault(nodes, chosen, Node::toggle_frozen, "stopped").await.and(led)
         }
         UserCommand::Restart => restart(nodes, chosen),
         UserCommand::Status => {
@@ -157,7 +157,7 @@ async fn obey(
 
 /// Kills or pauses the chosen node, or the one that leads the most shards. Returns its id if shards
 /// lost their leader.
-async fn disturb(
+async fn inject_fault(
     nodes: &mut Nodes,
     chosen: Option<u16>,
     harm: impl Fn(&mut Node),
@@ -183,7 +183,7 @@ async fn disturb(
 }
 
 /// Starts what is down: the chosen node, or all.
-fn restart(nodes: &mut Nodes, chosen: Option<u16>) -> Option<Watch> {
+fn restart(nodes: &mut Nodes, chosen: Option<u16>) -> Option<Recovery> {
     let wanted = |node: &&mut Node| node.is_down() && chosen.is_none_or(|id| id == node.id);
     let mut some = false;
     for node in nodes.each.iter_mut().filter(wanted) {
@@ -197,7 +197,7 @@ fn restart(nodes: &mut Nodes, chosen: Option<u16>) -> Option<Watch> {
         say("nothing is down");
         return None;
     }
-    Some(Watch { since: Instant::now(), goal: Goal::Healthy })
+    Some(Recovery { since: Instant::now(), goal: Goal::Healthy })
 }
 
 /// Prints the cluster's status and each node that is down or paused.
@@ -214,8 +214,8 @@ async fn status(nodes: &Nodes, no_color: bool) {
 }
 
 /// Polls for recovery and reports it. Returns what is still awaited.
-async fn look(nodes: &Nodes, watch: Option<Watch>) -> Option<Watch> {
-    let Watch { since, goal } = watch?;
+async fn poll_recovery(nodes: &Nodes, watch: Option<Recovery>) -> Option<Recovery> {
+    let Recovery { since, goal } = watch?;
     let report = nodes.report().await;
     let took = since.elapsed();
     if report.meets(goal) {
@@ -286,7 +286,7 @@ mod tests {
 
     #[track_caller]
     fn check(keys: &[u8], expected: &[(UserCommand, Option<u16>)]) {
-        let mut reader = Reader::default();
+        let mut reader = KeyParser::default();
         let read: Vec<_> = keys.iter().filter_map(|&key| reader.read(key)).collect();
         assert_eq!(read, expected, "{}", keys.escape_ascii());
     }

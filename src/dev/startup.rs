@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep};
 
 use super::place::{Place, Shape};
 use super::process::Node;
-use super::{Access, typed_program};
+use super::{Access, program_name};
 
 /// How long until the cluster must be healthy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All nodes, and how to ask them.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Nodes {
     pub(super) fn reap(&mut self) -> Option<String> {
         let ended = |node: &mut Node| {
             let how = node.reap()?;
-            let (id, log, words) = (node.id, node.log.display(), node.last_words());
+            let (id, log, words) = (node.id, node.log.display(), node.log_tail());
             Some(format!("node {id} ended by itself: {how}. The end of {log}:\n{words}"))
         };
         let all: Vec<_> = self.each.iter_mut().filter_map(ended).collect();
@@ -95,16 +95,20 @@ pub(super) fn nodes(
 }
 
 /// Starts all nodes, bootstraps the cluster, and waits until it is healthy.
-pub(super) async fn raise(nodes: &mut Nodes, shape: Shape) -> anyhow::Result<StartedCluster> {
+pub(super) async fn start_cluster(
+    nodes: &mut Nodes,
+    shape: Shape,
+) -> anyhow::Result<StartedCluster> {
     let started = Instant::now();
     for node in &mut nodes.each {
         node.start().with_context(|| format!("node {} cannot be started", node.id))?;
     }
-    let deadline = started + PATIENCE;
+    let deadline = started + STARTUP_TIMEOUT;
     until(nodes, deadline, "all nodes answer", |report| report.silent.is_empty()).await?;
     let peers = nodes.each.iter().map(|node| node.peer.to_string()).collect();
     let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
-    let founded = found(nodes, &request, deadline).await.context("the cluster is not founded")?;
+    let founded =
+        bootstrap(nodes, &request, deadline).await.context("the cluster is not founded")?;
     let report = until(nodes, deadline, "the cluster is healthy", |it| {
         // The data shards plus the meta shard.
         it.meets(Goal::Healthy) && it.shards.len() == 1 + shape.shards as usize
@@ -114,7 +118,7 @@ pub(super) async fn raise(nodes: &mut Nodes, shape: Shape) -> anyhow::Result<Sta
 }
 
 /// Bootstraps the cluster. Returns whether it is new.
-async fn found(
+async fn bootstrap(
     nodes: &mut Nodes,
     request: &InitRequest,
     deadline: Instant,
@@ -127,7 +131,7 @@ async fn found(
                     && nodes.reap().is_none()
                     && Instant::now() < deadline =>
             {
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
             founded => return Ok(founded?.founded),
         }
@@ -154,11 +158,11 @@ async fn until(
             let words = nodes
                 .each
                 .iter()
-                .map(|node| format!("\nthe end of {}:\n{}", node.log.display(), node.last_words()));
+                .map(|node| format!("\nthe end of {}:\n{}", node.log.display(), node.log_tail()));
             let words = words.collect::<String>();
-            bail!("not so within {PATIENCE:?}: {what}. Missing: {missing}{words}");
+            bail!("not so within {STARTUP_TIMEOUT:?}: {what}. Missing: {missing}{words}");
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -169,7 +173,7 @@ pub(super) fn welcome(
     place: &Place,
     access: &Access,
 ) -> String {
-    let program = typed_program();
+    let program = program_name();
     let path = place.path().display();
     let kept = match place {
         Place::Kept(_) => "kept there",

@@ -16,7 +16,7 @@ use steadfast_raft::node::Node;
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
-use super::connection::Asker;
+use super::connection::Caller;
 use super::problem::{forbidden, refused, unavailable};
 use super::routes::{Handled, Route};
 use super::{App, body, mutates, outcome};
@@ -47,13 +47,13 @@ struct AuditDetail(String);
 /// Authenticates a request. `None`: no login is required.
 pub(super) async fn log_in(
     app: &App,
-    asker: &Asker,
+    caller: &Caller,
     route: Option<&Route>,
     headers: &HeaderMap,
 ) -> Result<Option<Arc<Login>>, Box<Problem>> {
-    let source = asker.client.address;
+    let source = caller.client.address;
     let header = headers.get(AUTHORIZATION).map(|it| it.as_bytes()).unwrap_or_default();
-    if let Some((last, login)) = &*asker.last_login.lock()
+    if let Some((last, login)) = &*caller.last_login.lock()
         && bool::from(last.ct_eq(header))
         && login.is_valid()
     {
@@ -66,7 +66,7 @@ pub(super) async fn log_in(
         app.gate.audit.refused(&Actor::unknown(source), "auth", route.map_or("none", |it| it.name));
         return Err(unauthorized("this cluster wants a token, and none was sent"));
     };
-    *asker.last_login.lock() = None;
+    *caller.last_login.lock() = None;
     let login = Box::pin(app.gate.log_in(&app.node, source, name.as_deref(), &secret)).await;
     let login = Arc::new(login.map_err(|error| match error {
         LoginError::Wrong => unauthorized(&error.to_string()),
@@ -83,7 +83,7 @@ pub(super) async fn log_in(
             "retry, or ask another node",
         ),
     })?);
-    *asker.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
+    *caller.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
     Ok(Some(login))
 }
 
@@ -124,7 +124,7 @@ pub(super) fn offer_passwords(node: &Node, response: &mut Response) {
 /// Handles an admin route and records changes in the audit log.
 pub(super) async fn administer(
     app: &App,
-    asker: &Asker,
+    caller: &Caller,
     login: &Login,
     route: &Route,
     mut request: Request,
@@ -136,7 +136,7 @@ pub(super) async fn administer(
     };
     permit()?;
     if !mutates(request.method()) {
-        return route.answer(app, asker, request).await;
+        return route.answer(app, caller, request).await;
     }
     if login.actor.user.as_deref() != Some(DEFAULT_USER) {
         // A client could delay its body until after it has lost admin rights.
@@ -147,7 +147,7 @@ pub(super) async fn administer(
     }
     let target = request.uri().path_and_query().map_or("", |target| target.as_str());
     let mut change = app.gate.audit.change(&login.actor, format!("{} {target}", route.method));
-    let mut handled = route.answer(app, asker, request).await;
+    let mut handled = route.answer(app, caller, request).await;
     change.outcome =
         outcome(handled.as_ref().map_or_else(|it| it.status, |it| it.status().as_u16()));
     change.detail = handled
@@ -213,7 +213,7 @@ mod tests {
     /// One connection, on which each request may be of another user, as behind a proxy.
     struct Connection {
         app: App,
-        asker: Asker,
+        caller: Caller,
     }
 
     fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) {
@@ -226,7 +226,7 @@ mod tests {
             let (client, last_login) = (Arc::clone(&slot), LastLogin::default());
             test(&Connection {
                 app,
-                asker: Asker { client, draining, is_plain: true, last_login },
+                caller: Caller { client, draining, is_plain: true, last_login },
             })
             .await;
         });
@@ -242,7 +242,7 @@ mod tests {
             if let Some(user) = user {
                 request = request.header(AUTHORIZATION, format!("Bearer {user}"));
             }
-            Box::pin(self.app.answer(request.body(body.to_owned().into()).unwrap(), &self.asker))
+            Box::pin(self.app.answer(request.body(body.to_owned().into()).unwrap(), &self.caller))
                 .await
         }
 
@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn an_admin_deleted_before_its_body_comes_changes_nothing() {
-        with_connection(1, async |Connection { app, asker }| {
+        with_connection(1, async |Connection { app, caller }| {
             let late = app.clone();
             let body = axum::body::Body::from_stream(futures_util::stream::once(async move {
                 edit(&late.gate, &late.node, &Edit::DeleteUser("admin")).await.map(|_| "{}")
@@ -358,7 +358,7 @@ mod tests {
             let request =
                 Request::post("/v1/placement/pause").header(AUTHORIZATION, "Bearer admin");
             assert_eq!(
-                Box::pin(app.answer(request.body(body).unwrap(), asker)).await.status(),
+                Box::pin(app.answer(request.body(body).unwrap(), caller)).await.status(),
                 403
             );
         });

@@ -38,7 +38,7 @@ const SPARE: u32 = 64;
 /// Minimum idle time before a connection may be evicted.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 /// Pause between searches for an idle client after one found none.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum bytes of large responses awaiting their clients. Beyond it the slowest client is disconnected.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
@@ -48,16 +48,16 @@ const MANY_BYTES_MAX: usize = 128 << 20;
 /// only one fits.
 const PAGES_MAX: usize = 8;
 /// Maximum wait for a page permit, so that pages stuck on a leaderless shard do not block others.
-const TURN_MAX: Duration = Duration::from_secs(1);
+const PAGE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// One page may use 1/N of what is left of [`ANSWERS_BYTES_MAX`].
 const PAGE_PART: usize = 4;
 /// Bytes that a page may always have.
 const PAGE_BYTES_MIN: usize = 64 << 10;
 /// Grace period before a slow reader may be disconnected.
-const TAKING_MIN: Duration = Duration::from_secs(10);
+const SLOW_READER_GRACE: Duration = Duration::from_secs(10);
 
 /// Sentinel for "unset" in [`Client`]'s time stamps.
-const NOT: u64 = u64::MAX;
+const UNSET: u64 = u64::MAX;
 
 /// The connection and response budgets.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ struct Connections {
     listed: BTreeMap<(u64, u64), Arc<Client>>,
     next: u64,
     /// When a search last found no idle client.
-    in_vain: Option<Instant>,
+    last_failed_search: Option<Instant>,
 }
 
 /// The shared state of one connection.
@@ -98,7 +98,7 @@ pub(super) struct Client {
     listed: AtomicU64,
     number: u64,
     /// Since when it has been reading a large response, and that response's size.
-    taking_since: AtomicU64,
+    sending_since: AtomicU64,
     taking_bytes: AtomicUsize,
     is_cut: AtomicBool,
     must_go: Notify,
@@ -151,11 +151,11 @@ impl Capacity {
     /// Waits for a connection slot.
     pub(super) async fn place(&self) -> OwnedSemaphorePermit {
         loop {
-            if let Some(place) = self.free_place() {
+            if let Some(place) = self.try_slot() {
                 return place;
             }
-            self.let_one_go();
-            let place = timeout(LOOK_INTERVAL, Arc::clone(&self.places).acquire_owned()).await;
+            self.evict_idle();
+            let place = timeout(POLL_INTERVAL, Arc::clone(&self.places).acquire_owned()).await;
             if let Ok(place) = place {
                 return place.expect("nothing closes this semaphore");
             }
@@ -163,7 +163,7 @@ impl Capacity {
     }
 
     /// Returns a free slot, if any.
-    pub(super) fn free_place(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) fn try_slot(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }
 
@@ -180,7 +180,7 @@ impl Capacity {
         place: OwnedSemaphorePermit,
     ) -> ConnectionSlot {
         let is_full = self.places.available_permits() < SPARE as usize;
-        let is_spare = is_full && !self.let_one_go();
+        let is_spare = is_full && !self.evict_idle();
         let now = self.now();
         let mut connections = self.connections();
         let number = connections.next;
@@ -193,7 +193,7 @@ impl Capacity {
             idle_since: AtomicU64::new(now),
             listed: AtomicU64::new(now),
             number,
-            taking_since: AtomicU64::new(NOT),
+            sending_since: AtomicU64::new(UNSET),
             taking_bytes: AtomicUsize::new(0),
             is_cut: AtomicBool::new(false),
             must_go: Notify::new(),
@@ -203,9 +203,9 @@ impl Capacity {
     }
 
     /// Evicts the longest-idle client. Returns whether there was one.
-    pub(super) fn let_one_go(&self) -> bool {
+    pub(super) fn evict_idle(&self) -> bool {
         let mut connections = self.connections();
-        if connections.in_vain.is_some_and(|looked| looked.elapsed() < LOOK_INTERVAL) {
+        if connections.last_failed_search.is_some_and(|looked| looked.elapsed() < POLL_INTERVAL) {
             return false;
         }
         let (now, idle_min) = (self.now(), micros(IDLE_MIN));
@@ -221,17 +221,17 @@ impl Capacity {
                 client.must_go.notify_one();
                 return true;
             }
-            let listed = if idle_since == NOT { now } else { idle_since };
+            let listed = if idle_since == UNSET { now } else { idle_since };
             client.listed.store(listed, Relaxed);
             connections.listed.insert((listed, number), client);
         }
-        connections.in_vain = Some(Instant::now());
+        connections.last_failed_search = Some(Instant::now());
         false
     }
 
     /// Waits briefly for a permit to read a page with values.
     pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        let turn = timeout(TURN_MAX, self.pages.acquire()).await;
+        let turn = timeout(PAGE_WAIT_MAX, self.pages.acquire()).await;
         turn.ok().map(|turn| turn.expect("nothing closes this semaphore"))
     }
 
@@ -249,16 +249,18 @@ impl Capacity {
     }
 
     /// Disconnects the slowest readers until `excess` bytes are free.
-    fn cut_slowest(&self, mut excess: usize) {
-        let Some(since) = self.now().checked_sub(micros(TAKING_MIN)) else { return };
+    fn disconnect_slowest(&self, mut excess: usize) {
+        let Some(since) = self.now().checked_sub(micros(SLOW_READER_GRACE)) else { return };
         let connections = self.connections();
         let mut slow: Vec<_> = connections
             .listed
             .values()
-            .map(|client| (client.taking_since.load(Relaxed), client))
-            .filter(|(taking_since, client)| *taking_since <= since && !client.is_cut.load(Relaxed))
+            .map(|client| (client.sending_since.load(Relaxed), client))
+            .filter(|(sending_since, client)| {
+                *sending_since <= since && !client.is_cut.load(Relaxed)
+            })
             .collect();
-        slow.sort_by_key(|(taking_since, _)| *taking_since);
+        slow.sort_by_key(|(sending_since, _)| *sending_since);
         for (_, client) in slow {
             if excess == 0 {
                 return;
@@ -281,18 +283,18 @@ impl Capacity {
 
 impl Client {
     /// Records the start of a request.
-    pub(super) fn asks(&self) {
-        self.idle_since.store(NOT, Relaxed);
+    pub(super) fn begin_request(&self) {
+        self.idle_since.store(UNSET, Relaxed);
     }
 
     /// Records the end of a response.
-    pub(super) fn is_answered(&self) {
+    pub(super) fn end_request(&self) {
         self.idle_since.store(self.capacity.now(), Relaxed);
     }
 
     /// Whether no request is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.idle_since.load(Relaxed) != NOT
+        self.idle_since.load(Relaxed) != UNSET
     }
 
     /// Whether it has never sent a request.
@@ -301,27 +303,27 @@ impl Client {
     }
 
     /// Records the size of a large pending response.
-    pub(super) fn takes(&self, bytes: usize) {
-        self.has_taken();
+    pub(super) fn begin_large_response(&self, bytes: usize) {
+        self.end_large_response();
         self.taking_bytes.store(bytes, Relaxed);
-        self.taking_since.store(self.capacity.now(), Relaxed);
+        self.sending_since.store(self.capacity.now(), Relaxed);
         let all = self.capacity.answers_bytes.fetch_add(bytes, Relaxed) + bytes;
         if ANSWERS_BYTES_MAX < all {
-            self.capacity.cut_slowest(all - ANSWERS_BYTES_MAX);
+            self.capacity.disconnect_slowest(all - ANSWERS_BYTES_MAX);
         }
     }
 
     /// Records that the large response was sent.
-    pub(super) fn has_taken(&self) {
+    pub(super) fn end_large_response(&self) {
         let bytes = self.taking_bytes.swap(0, Relaxed);
         if 0 < bytes {
-            self.taking_since.store(NOT, Relaxed);
+            self.sending_since.store(UNSET, Relaxed);
             self.capacity.answers_bytes.fetch_sub(bytes, Relaxed);
         }
     }
 
     /// Waits until the connection is evicted.
-    pub(super) async fn must_go(&self) {
+    pub(super) async fn evicted(&self) {
         self.must_go.notified().await;
     }
 
@@ -409,8 +411,8 @@ mod tests {
         capacity.enter(IpAddr::from([127, 0, 0, 1]), capacity.place().await)
     }
 
-    fn must_go(connections: &[ConnectionSlot]) -> Vec<bool> {
-        connections.iter().map(|slot| slot.must_go().now_or_never().is_some()).collect()
+    fn evicted(connections: &[ConnectionSlot]) -> Vec<bool> {
+        connections.iter().map(|slot| slot.evicted().now_or_never().is_some()).collect()
     }
 
     #[test]
@@ -432,22 +434,22 @@ mod tests {
             advance(SECOND).await;
         }
         // The first has asked since, and the second is still being answered.
-        connections[0].asks();
-        connections[0].is_answered();
-        connections[1].asks();
+        connections[0].begin_request();
+        connections[0].end_request();
+        connections[1].begin_request();
         advance(SECOND).await;
         connections.push(enter(&capacity).await);
-        assert_eq!(must_go(&connections), [false, false, true, false]);
+        assert_eq!(evicted(&connections), [false, false, true, false]);
         connections.push(enter(&capacity).await);
-        assert_eq!(must_go(&connections), [true, false, false, false, false]);
+        assert_eq!(evicted(&connections), [true, false, false, false, false]);
         assert!(connections.iter().all(|slot| !slot.is_spare));
         // The others have only just come, or are busy.
         connections.push(enter(&capacity).await);
         assert!(connections[5].is_spare);
-        assert_eq!(must_go(&connections), [false; 6]);
+        assert_eq!(evicted(&connections), [false; 6]);
         advance(SECOND).await;
         connections.push(enter(&capacity).await);
-        assert_eq!(must_go(&connections), [false, false, false, true, false, false, false]);
+        assert_eq!(evicted(&connections), [false, false, false, true, false, false, false]);
         drop(connections);
         assert!(!enter(&capacity).await.is_spare);
         assert!(capacity.connections().listed.is_empty(), "nobody is remembered");
@@ -461,7 +463,7 @@ mod tests {
             connections.push(enter(&capacity).await);
         }
         let (next, ()) = tokio::join!(enter(&capacity), async {
-            connections[0].must_go().await;
+            connections[0].evicted().await;
             connections.remove(0);
         });
         assert!(!next.is_spare, "others are idle, too");
@@ -488,13 +490,13 @@ mod tests {
         }
         let began = Instant::now();
         let (next, ()) = tokio::join!(capacity.turn(), async {
-            advance(TURN_MAX / 2).await;
+            advance(PAGE_WAIT_MAX / 2).await;
             drop(turns.pop());
         });
-        assert!(next.is_some() && began.elapsed() < TURN_MAX, "it follows another");
+        assert!(next.is_some() && began.elapsed() < PAGE_WAIT_MAX, "it follows another");
         let began = Instant::now();
         assert!(capacity.turn().await.is_none());
-        assert!(TURN_MAX <= began.elapsed(), "it waited in vain");
+        assert!(PAGE_WAIT_MAX <= began.elapsed(), "it waited in vain");
     }
 
     #[tokio::test(start_paused = true)]
@@ -514,14 +516,14 @@ mod tests {
         let capacity = small();
         let connections = [enter(&capacity).await, enter(&capacity).await, enter(&capacity).await];
         for slot in &connections {
-            slot.takes(15 << 20);
+            slot.begin_large_response(15 << 20);
             advance(4 * SECOND).await;
         }
-        assert_eq!(must_go(&connections), [false; 3], "nobody was slow when there was too much");
-        connections[2].takes(15 << 20);
-        assert_eq!(must_go(&connections), [true, false, false]);
+        assert_eq!(evicted(&connections), [false; 3], "nobody was slow when there was too much");
+        connections[2].begin_large_response(15 << 20);
+        assert_eq!(evicted(&connections), [true, false, false]);
         assert!(connections[0].is_cut());
-        connections.iter().for_each(|slot| slot.has_taken());
+        connections.iter().for_each(|slot| slot.end_large_response());
         assert_eq!(capacity.answers_bytes.load(Relaxed), 0);
     }
 }

@@ -57,7 +57,7 @@ const GONE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client of a request.
 #[derive(Debug)]
-pub(super) struct Asker {
+pub(super) struct Caller {
     pub(super) client: Arc<Client>,
     /// Signals that the node is stopping or the client has half-closed.
     pub(super) draining: Draining,
@@ -95,46 +95,46 @@ pub(super) async fn serve(
         biased;
         opened = opening => opened,
         () = reached(&mut phase, Phase::Closing) => Err(ErrorKind::TimedOut.into()),
-        () = slot.must_go() => Err(ErrorKind::TimedOut.into()),
+        () = slot.evicted() => Err(ErrorKind::TimedOut.into()),
     };
     match opened {
-        Ok(stream) => converse(stream, &app, phase, &slot).await,
+        Ok(stream) => serve_requests(stream, &app, phase, &slot).await,
         Err(error) => tracing::debug!(%error, "a connection closed at once"),
     }
     app.metrics.connections.dec();
 }
 
-async fn converse(
+async fn serve_requests(
     stream: Stream,
     app: &App,
     mut phase: watch::Receiver<Phase>,
     slot: &ConnectionSlot,
 ) {
     let is_plain = stream.is_plain();
-    let (hears, says) = stream.into_split();
-    let ear = SharedReader::new(hears);
-    let io = TokioIo::new(join(ear.clone(), TimedWriter::new(says, WRITE_TIMEOUT)));
-    let draining = Draining::new(phase.clone(), Some(ear.clone()));
-    let asker =
-        &Asker { client: Arc::clone(slot), draining, is_plain, last_login: LastLogin::default() };
-    let (answered_in, ear, desk) = (&phase.clone(), &ear, &BodyReturn::new());
+    let (read_half, write_half) = stream.into_split();
+    let reader = SharedReader::new(read_half);
+    let io = TokioIo::new(join(reader.clone(), TimedWriter::new(write_half, WRITE_TIMEOUT)));
+    let draining = Draining::new(phase.clone(), Some(reader.clone()));
+    let caller =
+        &Caller { client: Arc::clone(slot), draining, is_plain, last_login: LastLogin::default() };
+    let (answered_in, reader, body_return) = (&phase.clone(), &reader, &BodyReturn::new());
     let service = service_fn(|request: hyper::Request<Incoming>| async move {
         let has_body = !request.body().is_end_stream();
         let waits = has_body && request.headers().contains_key(EXPECT);
-        asker.client.asks();
+        caller.client.begin_request();
         let mut response = tokio::select! {
             biased;
-            response = app.answer(request.map(|body| desk.lend(body)), asker) => response,
-            () = gone(ear) => return Err(Gone),
+            response = app.answer(request.map(|body| body_return.lend(body)), caller) => response,
+            () = gone(reader) => return Err(Gone),
         };
-        let skipped = match has_body.then(|| desk.rest()).flatten() {
+        let skipped = match has_body.then(|| body_return.rest()).flatten() {
             Some(rest) => rest.skip(waits).await,
             None => true,
         };
-        if !skipped || asker.client.is_spare || Phase::Draining <= *answered_in.borrow() {
+        if !skipped || caller.client.is_spare || Phase::Draining <= *answered_in.borrow() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response.map(|body| Answer::new(body, Arc::clone(&asker.client))))
+        Ok(response.map(|body| Answer::new(body, Arc::clone(&caller.client))))
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -147,7 +147,7 @@ async fn converse(
         biased;
         ended = &mut served => Some(ended),
         () = reached(&mut phase, Phase::Closing) => None,
-        () = slot.must_go() => None,
+        () = slot.evicted() => None,
     };
     let was_idle = slot.is_idle();
     let ended = match ended {
@@ -167,15 +167,15 @@ async fn converse(
         tracing::debug!(%error, "a connection broke");
     }
     tokio::select! {
-        () = ear.hear_out() => {}
-        () = slot.must_go() => {}
+        () = reader.linger() => {}
+        () = slot.evicted() => {}
     }
 }
 
 /// Waits until the client has certainly given up.
-async fn gone(ear: &SharedReader<ReadHalf>) {
+async fn gone(reader: &SharedReader<ReadHalf>) {
     sleep(GONE_TIMEOUT).await;
-    ear.ended().await;
+    reader.ended().await;
     sleep(GONE_TIMEOUT).await;
 }
 
@@ -189,7 +189,7 @@ impl Answer {
         let left = self.left.len();
         let piece = self.left.split_to(left.min(PIECE_BYTES));
         if self.left.is_empty() {
-            self.client.has_taken();
+            self.client.end_large_response();
         }
         // A slice keeps the whole buffer alive, and the last ones may be stuck with a stalled client.
         if left <= BUFFER_BYTES_MAX + PIECE_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
@@ -211,7 +211,7 @@ impl HttpBody for Answer {
             };
             match frame.into_data() {
                 Ok(data) if BUFFER_BYTES_MAX < data.len() => {
-                    self.client.takes(data.len());
+                    self.client.begin_large_response(data.len());
                     self.left = data;
                 }
                 Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
@@ -238,17 +238,17 @@ impl HttpBody for Answer {
 
 impl Drop for Answer {
     fn drop(&mut self) {
-        self.client.has_taken();
-        self.client.is_answered();
+        self.client.end_large_response();
+        self.client.end_request();
     }
 }
 
 /// Lingering close: how long to wait for more input.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const LINGER_IDLE_MAX: Duration = Duration::from_secs(1);
 /// Lingering close: the total time limit.
-const TALK_MAX: Duration = Duration::from_secs(30);
+const LINGER_TOTAL_MAX: Duration = Duration::from_secs(30);
 /// Size of the buffer for discarded input.
-const SCRAP_BYTES: usize = 16 << 10;
+const DISCARD_BYTES: usize = 16 << 10;
 
 /// The write half: a write fails if it stalls for too long.
 #[derive(Debug)]
@@ -256,7 +256,7 @@ pub(super) struct TimedWriter<W> {
     stream: W,
     patience: Duration,
     /// Runs while a write is stalled.
-    standing: Pin<Box<Sleep>>,
+    stalled: Pin<Box<Sleep>>,
     stands: bool,
 }
 
@@ -267,7 +267,7 @@ pub(super) struct SharedReader<R>(Arc<Mutex<R>>);
 impl<W> TimedWriter<W> {
     /// Wraps `stream` with this write timeout.
     pub(super) fn new(stream: W, patience: Duration) -> Self {
-        Self { stream, patience, standing: Box::pin(sleep(patience)), stands: false }
+        Self { stream, patience, stalled: Box::pin(sleep(patience)), stands: false }
     }
 
     /// Passes on the result of a write, or fails if it stalled for too long.
@@ -282,10 +282,10 @@ impl<W> TimedWriter<W> {
         }
         if !self.stands {
             self.stands = true;
-            self.standing.as_mut().reset(Instant::now() + self.patience);
+            self.stalled.as_mut().reset(Instant::now() + self.patience);
         }
         ready!(self.stalled.as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(ErrorKind::TimedOut, "the client takes nothing")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing")))
     }
 }
 
@@ -336,19 +336,20 @@ impl<R> SharedReader<R> {
 
 impl<R: AsyncRead + Unpin> SharedReader<R> {
     /// Discards input until the client closes, pauses, or exceeds the time limit.
-    pub(super) async fn hear_out(&self) {
-        let last = Instant::now() + TALK_MAX;
+    pub(super) async fn linger(&self) {
+        let last = Instant::now() + LINGER_TOTAL_MAX;
         let hear = || {
             poll_fn(|context| {
-                let mut scrap = [0; SCRAP_BYTES];
+                let mut scrap = [0; DISCARD_BYTES];
                 let mut heard = ReadBuf::new(&mut scrap);
                 ready!(Pin::new(&mut *self.stream()).poll_read(context, &mut heard))?;
                 Poll::Ready(io::Result::Ok(heard.filled().len()))
             })
         };
         while Instant::now() < last
-            && matches!(timeout(SILENCE_MAX, hear()).await, Ok(Ok(heard)) if 0 < heard)
-        {}
+            && matches!(timeout(LINGER_IDLE_MAX, hear()).await, Ok(Ok(heard)) if 0 < heard)
+        {
+        }
     }
 }
 
@@ -454,7 +455,7 @@ mod tests {
                 Some(far).filter(|_| !closes)
             };
             let started = Instant::now();
-            let heard = async move { SharedReader::new(near).hear_out().await };
+            let heard = async move { SharedReader::new(near).linger().await };
             let took = async {
                 heard.await;
                 started.elapsed().as_millis() / 100

@@ -30,8 +30,8 @@ use steadfast_raft::types::ClusterId;
 use tokio::time::Instant;
 
 use super::capacity::Capacity;
-use super::connection::Asker;
-use super::problem::{Wanted, refused, request_error};
+use super::connection::Caller;
+use super::problem::{RequestKind, refused, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, control, kv, ops};
@@ -51,7 +51,7 @@ const KNOWN: [Name; 8] = [
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 
 /// Answers a request for a list.
-pub(super) fn serve<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn serve<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move { list(&app.node, &app.capacity, request.uri(), request.headers()).await })
 }
 
@@ -72,7 +72,7 @@ async fn list(node: &Node, capacity: &Arc<Capacity>, uri: &Uri, headers: &Header
 
 /// Explains a failed listing.
 pub(super) fn unlisted(error: &RequestError, status: &Status) -> Box<Problem> {
-    request_error(error, Wanted::Read, status)
+    request_error(error, RequestKind::Read, status)
 }
 
 /// Reads a request.
@@ -83,7 +83,7 @@ fn parse(
 ) -> Result<(Scan, Duration), Box<Problem>> {
     let query = Query::parse(uri, &KNOWN)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
-    proxy_alone(headers)?;
+    require_forwarding(headers)?;
     let prefix = bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
     let start = bytes(&query, Name::Start, Name::Start64)?;
     let from = match (query.get(Name::Cursor), start) {
@@ -99,7 +99,7 @@ fn parse(
 }
 
 /// Rejects a cross-shard request that disables forwarding.
-pub(super) fn proxy_alone(headers: &HeaderMap) -> Result<(), Box<Problem>> {
+pub(super) fn require_forwarding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     if kv::route(headers)? == Route::Proxy {
         return Ok(());
     }

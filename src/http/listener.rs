@@ -70,20 +70,23 @@ pub(super) enum Phase {
 #[derive(Clone, Debug)]
 pub(super) struct Draining {
     phase: watch::Receiver<Phase>,
-    ear: Option<SharedReader<ReadHalf>>,
+    reader: Option<SharedReader<ReadHalf>>,
 }
 
 impl Draining {
     /// Fires when the server stops or, given a reader, when the client half-closes.
-    pub(super) fn new(phase: watch::Receiver<Phase>, ear: Option<SharedReader<ReadHalf>>) -> Self {
-        Self { phase, ear }
+    pub(super) fn new(
+        phase: watch::Receiver<Phase>,
+        reader: Option<SharedReader<ReadHalf>>,
+    ) -> Self {
+        Self { phase, reader }
     }
 
     /// Waits until then.
     pub(super) async fn begun(&mut self) {
         let client_ended = async {
-            match &self.ear {
-                Some(ear) => ear.ended().await,
+            match &self.reader {
+                Some(reader) => reader.ended().await,
                 None => pending().await,
             }
         };
@@ -157,8 +160,8 @@ async fn accept(
         };
         serve(stream, &app, &phase, capacity.enter(address, place));
     }
-    for (stream, address) in accepted_by_the_kernel(listener) {
-        let Some(place) = capacity.free_place() else { return };
+    for (stream, address) in take_backlog(listener) {
+        let Some(place) = capacity.try_slot() else { return };
         serve(stream, &app, &phase, capacity.enter(address, place));
     }
 }
@@ -180,7 +183,7 @@ async fn accept_one(
     loop {
         match listener.accept().await {
             Ok((stream, address)) => return (stream, address.ip().to_canonical()),
-            Err(error) if is_of_the_client(&error) => {
+            Err(error) if is_connection_error(&error) => {
                 tracing::debug!(%error, "a connection closed before it was accepted");
             }
             Err(error) => {
@@ -188,7 +191,7 @@ async fn accept_one(
                     tracing::warn!(%error, "no connection can be accepted now; trying again");
                     *warned = Some(Instant::now());
                 }
-                capacity.let_one_go();
+                capacity.evict_idle();
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -196,13 +199,13 @@ async fn accept_one(
 }
 
 /// Whether an accept error concerns only that connection.
-fn is_of_the_client(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
 /// Closes the listener and returns its backlog, which the kernel would otherwise reset.
-fn accepted_by_the_kernel(listener: TcpListener) -> Vec<(TcpStream, IpAddr)> {
+fn take_backlog(listener: TcpListener) -> Vec<(TcpStream, IpAddr)> {
     let mut streams = Vec::new();
     let Ok(listener) = listener.into_std() else { return streams };
     // It does not block: there are none left when it fails.

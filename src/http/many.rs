@@ -30,9 +30,9 @@ use steadfast_raft::types::{Key, Slot, TtlMs};
 use tokio::time::Instant;
 
 use super::capacity::Share;
-use super::connection::Asker;
-use super::ops::{self, Typed};
-use super::problem::{self, Wanted, refused, request_error};
+use super::connection::Caller;
+use super::ops::{self, ParsedOp};
+use super::problem::{self, RequestKind, refused, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, auth, body, control, kv};
@@ -75,12 +75,12 @@ enum Kind {
 }
 
 /// Reads many keys.
-pub(super) fn mget<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn mget<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(serve(app, request, Kind::Mget))
 }
 
 /// Executes many operations.
-pub(super) fn batch<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn batch<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(serve(app, request, Kind::Batch))
 }
 
@@ -91,11 +91,11 @@ async fn serve(app: &App, request: Request, kind: Kind) -> Handled {
     let deadline = started + asked.timeout;
     let body = body::read(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        Kind::Mget => keys(&body)?.into_iter().map(Typed::Get).collect(),
+        Kind::Mget => keys(&body)?.into_iter().map(ParsedOp::Get).collect(),
         Kind::Batch => operations(&body)?,
     };
     let values = Values::new(app.capacity.values());
-    Ok(carry_out(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
+    Ok(execute_all(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
 /// Parses the request head.
@@ -143,7 +143,7 @@ fn keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
 }
 
 /// Reads the operations of a body.
-fn operations(bytes: &[u8]) -> Result<Vec<Typed>, Box<Problem>> {
+fn operations(bytes: &[u8]) -> Result<Vec<ParsedOp>, Box<Problem>> {
     let asked: BatchRequest = body::parse_json(bytes, BATCH_EXAMPLE)?;
     check_count(asked.ops.len(), BATCH_EXAMPLE)?;
     let ops = asked.ops.into_iter().enumerate();
@@ -160,15 +160,15 @@ fn check_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
 }
 
 /// Executes all items, those of one slot in order.
-async fn carry_out(
+async fn execute_all(
     node: &Node,
-    typed: Vec<Typed>,
+    typed: Vec<ParsedOp>,
     consistency: Consistency,
     deadline: Instant,
     values: &Values,
 ) -> Response {
     let count = typed.len();
-    let mut slots: BTreeMap<Slot, Vec<(usize, Typed)>> = BTreeMap::new();
+    let mut slots: BTreeMap<Slot, Vec<(usize, ParsedOp)>> = BTreeMap::new();
     for (at, typed) in typed.into_iter().enumerate() {
         slots.entry(Slot::of(typed.key())).or_default().push((at, typed));
     }
@@ -196,7 +196,7 @@ impl Values {
         Self { left: AtomicUsize::new(VALUES_BYTES_MAX), share }
     }
 
-    /// Takes this many bytes, if there are so many.
+    /// Takes this many bytes, if available.
     fn take(&self, bytes: usize) -> bool {
         let left = self.left.load(Relaxed).checked_sub(bytes);
         let Some(left) = left.filter(|_| self.share.take(bytes)) else { return false };
@@ -226,28 +226,28 @@ impl Kind {
 /// Executes one item.
 async fn execute_item(
     node: &Node,
-    typed: Typed,
+    typed: ParsedOp,
     consistency: Consistency,
     deadline: Instant,
     values: &Values,
 ) -> Item {
     let command = match typed {
-        Typed::Get(_) if values.is_full() => return full(values),
-        Typed::Get(key) => {
+        ParsedOp::Get(_) if values.is_full() => return full(values),
+        ParsedOp::Get(key) => {
             return match node.get(key, consistency, deadline).await {
                 Ok(read) => of_read(&read, values),
-                Err(error) => unanswered(&error, Wanted::Read, node),
+                Err(error) => unanswered(&error, RequestKind::Read, node),
             };
         }
-        Typed::Put { key, value, ttl, condition } => Command::Put { key, value, ttl, condition },
-        Typed::Delete { key, condition } => Command::Delete { key, condition },
-        Typed::Increment { increment, condition } => {
+        ParsedOp::Put { key, value, ttl, condition } => Command::Put { key, value, ttl, condition },
+        ParsedOp::Delete { key, condition } => Command::Delete { key, condition },
+        ParsedOp::Increment { increment, condition } => {
             Command::Increment { increment: Box::new(increment), condition }
         }
     };
     match kv::write_counted(node, command, deadline).await {
         Ok((written, ends_in_ms)) => of_write(&written, ends_in_ms),
-        Err(error) => unanswered(&error, Wanted::Write, node),
+        Err(error) => unanswered(&error, RequestKind::Write, node),
     }
 }
 
@@ -318,7 +318,7 @@ fn of_write(written: &WriteAnswer, ends_in_ms: Option<u64>) -> Item {
     }
 }
 
-fn unanswered(error: &RequestError, wanted: Wanted, node: &Node) -> Item {
+fn unanswered(error: &RequestError, wanted: RequestKind, node: &Node) -> Item {
     of_problem(&request_error(error, wanted, &node.status()))
 }
 

@@ -37,7 +37,7 @@ struct RequestLabels {
 
 /// Response labels.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Answered {
+struct ResponseLabels {
     route: &'static str,
     method: &'static str,
     status: u16,
@@ -45,7 +45,7 @@ struct Answered {
 
 /// Process gauges that the node does not know.
 #[derive(Debug, Default)]
-pub(super) struct Holdings {
+pub(super) struct ProcessGauges {
     /// How long its certificate is still valid, if it has one.
     pub(super) certificate_s: Option<u64>,
     pub(super) memory_limit_bytes: Option<u64>,
@@ -57,7 +57,7 @@ pub(super) struct Holdings {
 #[derive(Debug)]
 pub(super) struct Metrics {
     registry: Registry,
-    requests: Family<Answered, Counter>,
+    requests: Family<ResponseLabels, Counter>,
     seconds: Family<RequestLabels, Histogram>,
     /// Open connections of clients.
     pub(super) connections: Gauge,
@@ -89,12 +89,14 @@ impl Metrics {
         took: Duration,
     ) {
         let method = label(method);
-        self.requests.get_or_create(&Answered { route, method, status: status.as_u16() }).inc();
+        self.requests
+            .get_or_create(&ResponseLabels { route, method, status: status.as_u16() })
+            .inc();
         self.seconds.get_or_create(&RequestLabels { route, method }).observe(took.as_secs_f64());
     }
 
     /// Returns the node's metrics, the system's and these as one exposition.
-    pub(super) fn expose(&self, node: &str, holdings: &Holdings, format: Format) -> String {
+    pub(super) fn expose(&self, node: &str, holdings: &ProcessGauges, format: Format) -> String {
         let mut text = node.strip_suffix(END).unwrap_or(node).to_owned();
         let mut process = Registry::default();
         register(&mut process, holdings);
@@ -122,7 +124,7 @@ fn label(method: &Method) -> &'static str {
 }
 
 /// Registers them. Without `/proc` there are none.
-fn register(registry: &mut Registry, holdings: &Holdings) {
+fn register(registry: &mut Registry, holdings: &ProcessGauges) {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("steadfast_build", "The node's program", build);
     let left = holdings.certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
@@ -136,7 +138,7 @@ fn register(registry: &mut Registry, holdings: &Holdings) {
     }
 }
 
-fn of_system(registry: &mut Registry, holdings: &Holdings) -> ProcResult<()> {
+fn of_system(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()> {
     let process = Process::myself()?;
     let stat = process.stat()?;
     let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
@@ -247,7 +249,7 @@ mod tests {
         let metrics = Metrics::new();
         metrics.count("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
         let node = "# TYPE node_things counter\nnode_things_total 1\n# EOF\n";
-        let text = metrics.expose(node, &Holdings::default(), Format::OpenMetrics);
+        let text = metrics.expose(node, &ProcessGauges::default(), Format::OpenMetrics);
         assert!(text.starts_with("# TYPE node_things counter\n"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1, "{text}");
         assert!(text.ends_with("# EOF\n"), "{text}");
@@ -264,7 +266,7 @@ mod tests {
 
     #[test]
     fn the_system_says_what_the_process_uses() {
-        let text = Metrics::new().expose("", &Holdings::default(), Format::Prometheus);
+        let text = Metrics::new().expose("", &ProcessGauges::default(), Format::Prometheus);
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             sample

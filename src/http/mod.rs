@@ -39,7 +39,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use self::body::Upload;
-use self::connection::Asker;
+use self::connection::Caller;
 use self::listener::Draining;
 use self::metrics::Metrics;
 use self::routes::{Handled, Route};
@@ -97,7 +97,7 @@ impl App {
     }
 
     /// Answers one request, whatever happens.
-    async fn answer(&self, request: Request, asker: &Asker) -> Response {
+    async fn answer(&self, request: Request, caller: &Caller) -> Response {
         let started = Instant::now();
         let method = request.method().clone();
         let route = routes::find(&method, request.uri());
@@ -111,10 +111,10 @@ impl App {
             outcome = tracing::field::Empty,
         );
         let handled = async {
-            if asker.client.is_spare && !FOR_OPERATORS.contains(&label) {
+            if caller.client.is_spare && !FOR_OPERATORS.contains(&label) {
                 return Err(capacity::taken());
             }
-            self.handle(route, request, asker).await
+            self.handle(route, request, caller).await
         };
         let handled = AssertUnwindSafe(handled.instrument(span.clone()));
         let mut response = match handled.catch_unwind().await {
@@ -133,14 +133,19 @@ impl App {
     }
 
     /// Authorizes a request and calls its route's handler.
-    async fn handle(&self, route: Option<&Route>, mut request: Request, asker: &Asker) -> Handled {
+    async fn handle(
+        &self,
+        route: Option<&Route>,
+        mut request: Request,
+        caller: &Caller,
+    ) -> Handled {
         head::check(request.uri(), request.headers())?;
-        if asker.is_plain {
+        if caller.is_plain {
             auth::check_plain(self.tls.as_ref())?;
         }
         let login = match route {
             Some(route) if route.is_open() => None,
-            _ => auth::log_in(self, asker, route, request.headers()).await?,
+            _ => auth::log_in(self, caller, route, request.headers()).await?,
         };
         let Some(route) = route else {
             return Ok(routes::refusal(request.method(), request.uri()));
@@ -150,12 +155,12 @@ impl App {
         if route.need != Need::Admin {
             let upload = Upload::meter(request.body_mut(), route.name, &self.capacity.memory.http);
             // The node checks each key.
-            let handled = route.answer(app, asker, request).await;
+            let handled = route.answer(app, caller, request).await;
             return upload.map_or(Ok(()), Upload::finish).and(handled);
         }
         let login =
-            login.unwrap_or_else(|| Login::of_default(&self.node, asker.client.address).into());
-        Box::pin(auth::administer(app, asker, &login, route, request)).await
+            login.unwrap_or_else(|| Login::of_default(&self.node, caller.client.address).into());
+        Box::pin(auth::administer(app, caller, &login, route, request)).await
     }
 }
 

@@ -16,7 +16,7 @@ use super::problem::refused;
 
 /// A parsed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Typed {
+pub(super) enum ParsedOp {
     /// Reads a key.
     Get(Key),
     /// Stores a value.
@@ -46,7 +46,7 @@ pub(super) enum Typed {
     },
 }
 
-impl Typed {
+impl ParsedOp {
     /// Returns its key.
     pub(super) fn key(&self) -> &Key {
         match self {
@@ -57,38 +57,38 @@ impl Typed {
 }
 
 /// Reads the operation at `place`.
-pub(super) fn typed(op: Op, place: &str) -> Result<Typed, Box<Problem>> {
+pub(super) fn typed(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
     match op {
         Op::Get(GetOp { key, key64 }) => {
-            self::key(key, key64, &format!("{place}.get")).map(Typed::Get)
+            self::key(key, key64, &format!("{place}.get")).map(ParsedOp::Get)
         }
         Op::Put(PutOp { key, key64, value, value64, ttl, condition }) => {
             let place = &format!("{place}.put");
-            Ok(Typed::Put {
+            Ok(ParsedOp::Put {
                 key: self::key(key, key64, place)?,
                 value: self::value(value, value64, place)?,
                 ttl: ttl.as_deref().map(kv::ttl).transpose().map_err(|it| at(*it, place))?,
-                condition: must(condition.as_ref(), place)?,
+                condition: precondition(condition.as_ref(), place)?,
             })
         }
         Op::Delete(DeleteOp { key, key64, condition }) => {
             let place = &format!("{place}.delete");
-            Ok(Typed::Delete {
+            Ok(ParsedOp::Delete {
                 key: self::key(key, key64, place)?,
-                condition: must(condition.as_ref(), place)?,
+                condition: precondition(condition.as_ref(), place)?,
             })
         }
         Op::Incr(op) => increment(op, &format!("{place}.incr")),
     }
 }
 
-fn increment(op: IncrOp, place: &str) -> Result<Typed, Box<Problem>> {
+fn increment(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
     let IncrOp { key, key64, by, initial, min, max, ttl, renew_ttl, condition } = op;
     let key = self::key(key, key64, place)?;
     let (by, initial) = (by.unwrap_or(Exact(1)), initial.unwrap_or_default());
     let asked = IncrRequest { by, initial, min, max, ttl, renew_ttl };
     let increment = kv::increment(key, &asked).map_err(|problem| at(*problem, place))?;
-    Ok(Typed::Increment { increment, condition: must(condition.as_ref(), place)? })
+    Ok(ParsedOp::Increment { increment, condition: precondition(condition.as_ref(), place)? })
 }
 
 /// Reads a key that is given as text or as base64url.
@@ -132,7 +132,7 @@ fn bytes(text: Option<String>, base64: Option<String>, name: &str) -> Result<Byt
 }
 
 /// Parses a precondition.
-fn must(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
+fn precondition(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
     let Some(&Must { exists, revision }) = must else { return Ok(Condition::Always) };
     match (exists, revision) {
         (Some(true), None) => Ok(Condition::Present),
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
     use steadfast_raft::command::increment::Life;
 
-    fn read(json: &str) -> Result<Typed, Box<Problem>> {
+    fn read(json: &str) -> Result<ParsedOp, Box<Problem>> {
         typed(serde_json::from_str(json).expect("the shape is right"), "then[3]")
     }
 
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn operations_are_read_as_text_or_base64() {
-        assert_eq!(read(r#"{"get": {"key": "a"}}"#), Ok(Typed::Get(named(b"a"))));
-        assert_eq!(read(r#"{"get": {"key64": "_w"}}"#), Ok(Typed::Get(named(b"\xff"))));
-        let put = |value, ttl, condition| Typed::Put { key: named(b"a"), value, ttl, condition };
+        assert_eq!(read(r#"{"get": {"key": "a"}}"#), Ok(ParsedOp::Get(named(b"a"))));
+        assert_eq!(read(r#"{"get": {"key64": "_w"}}"#), Ok(ParsedOp::Get(named(b"\xff"))));
+        let put = |value, ttl, condition| ParsedOp::Put { key: named(b"a"), value, ttl, condition };
         assert_eq!(
             read(r#"{"put": {"key": "a", "value": ""}}"#),
             Ok(put(valued(b""), None, Condition::Always))
@@ -210,7 +210,7 @@ mod tests {
         let condition = Condition::RevisionIs(Revision(7));
         assert_eq!(
             read(r#"{"delete": {"key": "a", "if": {"revision": "7"}}}"#),
-            Ok(Typed::Delete { key: named(b"a"), condition })
+            Ok(ParsedOp::Delete { key: named(b"a"), condition })
         );
         let increment = Increment {
             key: named(b"a"),
@@ -223,7 +223,7 @@ mod tests {
         let condition = Condition::Present;
         assert_eq!(
             read(r#"{"incr": {"key": "a", "if": {"exists": true}}}"#),
-            Ok(Typed::Increment { increment, condition })
+            Ok(ParsedOp::Increment { increment, condition })
         );
     }
 

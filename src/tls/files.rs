@@ -19,7 +19,7 @@ use steadfast_raft::clock::{Clock, SystemClock};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use super::peers::Members;
+use super::peers::NodeVerifier;
 use crate::config::{ConfigError, TlsSettings};
 
 /// Seconds of a day.
@@ -99,7 +99,7 @@ impl Files {
         } else {
             Arc::new(NoClientAuth)
         };
-        let members = Arc::new(Members::new(roots, &provider));
+        let members = Arc::new(NodeVerifier::new(roots, &provider));
         let clients = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(failed)?
@@ -108,7 +108,7 @@ impl Files {
         let peers = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(failed)?
-            .with_client_cert_verifier(Arc::<Members>::clone(&members))
+            .with_client_cert_verifier(Arc::<NodeVerifier>::clone(&members))
             .with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own));
         let dialled = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -126,7 +126,7 @@ impl Files {
 }
 
 /// Warns if other users can read the key.
-pub(super) fn check_rights(settings: &TlsSettings) {
+pub(super) fn check_permissions(settings: &TlsSettings) {
     let key = settings.key.display();
     // Its group is often that of the service.
     if std::fs::metadata(&settings.key).is_ok_and(|metadata| metadata.mode() & 0o007 != 0) {

@@ -39,7 +39,7 @@ const HANDSHAKE: u8 = 0x16;
 /// How long a handshake may take once it has begun.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the files are checked for changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A node warns daily from this many days before its certificate expires.
 const WARNING_DAYS: u64 = 30;
 const WARNING_INTERVAL: Duration = Duration::from_secs(DAY_S);
@@ -66,7 +66,7 @@ struct Inner {
 impl Tls {
     /// Loads the files, and fails unless they match each other.
     pub(crate) fn load(settings: TlsSettings) -> Result<Self, ConfigError> {
-        files::check_rights(&settings);
+        files::check_permissions(&settings);
         let files = Files::read(&settings)?;
         let current = RwLock::new(Arc::new(files.check(&settings)?));
         Ok(Self(Arc::new(Inner { settings, current, seen: Mutex::new(Some(files)) })))
@@ -120,7 +120,7 @@ impl Tls {
     }
 
     /// Reloads the files if they changed and are valid. Returns nothing if unchanged.
-    fn look(&self) -> Option<Result<(), ConfigError>> {
+    fn reload(&self) -> Option<Result<(), ConfigError>> {
         let settings = &self.0.settings;
         let mut seen = self.0.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let read = Files::read(settings);
@@ -162,9 +162,9 @@ async fn keep_fresh(tls: Tls) {
             tracing::warn!(%certificate, days, "the certificate expires soon; put a new one in its place");
             warned = Some(Instant::now());
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         let looking = tls.clone();
-        match spawn_blocking(move || looking.look()).await {
+        match spawn_blocking(move || looking.reload()).await {
             Ok(Some(Ok(()))) => {
                 warned = None;
                 tracing::info!(days = tls.days_left(), "new certificates are in use");

@@ -28,12 +28,12 @@ use super::{Port, Tls};
 
 /// Verifies node certificates.
 #[derive(Debug)]
-pub(super) struct Members {
+pub(super) struct NodeVerifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Members {
+impl NodeVerifier {
     pub(super) fn new(roots: Arc<RootCertStore>, provider: &CryptoProvider) -> Self {
         Self { roots, algorithms: provider.signature_verification_algorithms }
     }
@@ -56,7 +56,7 @@ impl Members {
     }
 }
 
-impl ServerCertVerifier for Members {
+impl ServerCertVerifier for NodeVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -91,7 +91,7 @@ impl ServerCertVerifier for Members {
     }
 }
 
-impl ClientCertVerifier for Members {
+impl ClientCertVerifier for NodeVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // A node has one certificate, so it needs no hint which to show.
         &[]

@@ -143,15 +143,15 @@ fn files_that_do_not_fit_are_refused_by_name() {
 fn new_files_are_taken_and_broken_ones_are_not() {
     let own = made();
     let tls = Tls::load(of(own.path())).expect("good files");
-    assert!(tls.look().is_none(), "nothing has changed");
+    assert!(tls.reload().is_none(), "nothing has changed");
     let before = tls.current();
     fs::write(own.path().join("a.pem"), "half").expect("there is room");
-    assert!(matches!(tls.look(), Some(Err(_))), "it is said");
-    assert!(tls.look().is_none(), "once");
+    assert!(matches!(tls.reload(), Some(Err(_))), "it is said");
+    assert!(tls.reload().is_none(), "once");
     assert!(Arc::ptr_eq(&before, &tls.current()), "what is broken is not taken");
     // CA rotation: both are trusted in the meantime.
     make(own.path(), &["a", "--new-ca"]);
-    assert!(matches!(tls.look(), Some(Ok(()))));
+    assert!(matches!(tls.reload(), Some(Ok(()))));
     assert!(!Arc::ptr_eq(&before, &tls.current()));
     let ca = fs::read_to_string(own.path().join("ca.pem")).expect("it is there");
     assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 2);

@@ -162,7 +162,7 @@ impl Flags {
         }
         contest.rows.retain(|row| !row.rounds.is_empty());
         if contest.rows.is_empty() {
-            contest.site.go_on()?;
+            contest.site.check_interrupted()?;
         }
         Ok(Comparison {
             version: env!("CARGO_PKG_VERSION"),
@@ -229,7 +229,7 @@ impl RunningServers<'_> {
             let (target, shape) = fleet.target(case.protocols(), case.route, &shape)?;
             let load = Load { shape, connections: FILLERS, ..self.flags.load(case) };
             load.fill(0..self.flags.keys, &target, self.site.stop)?;
-            self.site.go_on()?;
+            self.site.check_interrupted()?;
         }
         for case in &self.cases {
             let players = (0..self.fleets.len()).filter(|it| case.is_for(self.fleets[*it].kind));

@@ -195,7 +195,7 @@ impl Load {
             BenchError::unexpected(what, "try fewer --connections, or allow more files: ulimit -n")
         })?;
         let (machine, cpu) = (Machine::now(), clock::process_cpu());
-        let mut gathering = Gathering::new(&gathered, pace.measured, plan.tick);
+        let mut gathering = Collector::new(&gathered, pace.measured, plan.tick);
         let ended = thread::scope(|scope| {
             let (end, ends) = mpsc::channel();
             for worker in workers {
@@ -211,7 +211,7 @@ impl Load {
                     Ok(cpu) => ended.push(cpu),
                     Err(RecvTimeoutError::Disconnected) => return ended,
                     Err(RecvTimeoutError::Timeout) => {
-                        gathering.look(target, &self.shape, &mut watch);
+                        gathering.sample(target, &self.shape, &mut watch);
                     }
                 }
             }
@@ -290,7 +290,7 @@ impl Load {
 
 /// Collects the threads' counts at each tick.
 #[derive(Debug)]
-struct Gathering<'a> {
+struct Collector<'a> {
     gathered: &'a Mutex<Tally>,
     measured: Nanos,
     tick: Nanos,
@@ -303,7 +303,7 @@ struct Gathering<'a> {
     points: Vec<Point>,
 }
 
-impl<'a> Gathering<'a> {
+impl<'a> Collector<'a> {
     fn new(gathered: &'a Mutex<Tally>, measured: Nanos, tick: Nanos) -> Self {
         Self {
             gathered,
@@ -318,7 +318,7 @@ impl<'a> Gathering<'a> {
     }
 
     /// Adds a point for the last interval, and refreshes the routing.
-    fn look(&mut self, target: &Target, shape: &Shape, watch: &mut impl FnMut(&Point)) {
+    fn sample(&mut self, target: &Target, shape: &Shape, watch: &mut impl FnMut(&Point)) {
         let now = clock::now();
         let whole_ticks = (now - self.measured - self.tick / 2) / self.tick * self.tick;
         let point = self.take(whole_ticks);
@@ -391,14 +391,14 @@ mod tests {
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let (store, served) = (Arc::clone(&shared), Arc::clone(&served));
-                thread::spawn(move || drop(converse(stream, &store, &served, quirk)));
+                thread::spawn(move || drop(round_trip(stream, &store, &served, quirk)));
             }
         });
         let endpoint = Endpoint { name: address.to_string(), address, tls: None };
         (Target::routed(vec![endpoint], Route::Any, &shape()).expect("no questions"), store)
     }
 
-    fn converse(
+    fn round_trip(
         mut stream: TcpStream,
         store: &Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
         served: &Mutex<u64>,

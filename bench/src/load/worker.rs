@@ -64,7 +64,7 @@ pub(super) struct Worker<'a> {
     /// Those whose connection broke, and until when they rest.
     resting: VecDeque<(Nanos, usize)>,
     tally: Tally,
-    ear: Poller,
+    poller: Poller,
     buffer: Vec<u8>,
     /// What was decrypted of it.
     plain: Vec<u8>,
@@ -78,8 +78,8 @@ impl<'a> Worker<'a> {
         (keys, random): (Keys, SmallRng),
         (mut clients, links): (Vec<Client>, usize),
     ) -> io::Result<Self> {
-        let ear = Poller::new()?;
-        clients.iter_mut().try_for_each(|client| client.open(ear.registry()))?;
+        let poller = Poller::new()?;
+        clients.iter_mut().try_for_each(|client| client.open(poller.registry()))?;
         Ok(Self {
             plan,
             pace,
@@ -90,7 +90,7 @@ impl<'a> Worker<'a> {
             clients,
             links,
             tally: Tally::new(),
-            ear,
+            poller,
             buffer: vec![0; BUFFER_BYTES],
             plain: Vec::new(),
         })
@@ -103,7 +103,7 @@ impl<'a> Worker<'a> {
         loop {
             let now = clock::now();
             if next_tick <= now {
-                self.look_after(now);
+                self.housekeeping(now);
                 next_tick = self.tick_after(now);
             }
             self.begin_idle(now);
@@ -112,9 +112,9 @@ impl<'a> Worker<'a> {
             }
             let is_free = !self.idle.is_empty() && !self.pace.is_over(now);
             let due = is_free.then(|| self.pace.due(now));
-            self.ear.wait(&mut events, due, next_tick)?;
+            self.poller.wait(&mut events, due, next_tick)?;
             for event in &events {
-                self.hear(event);
+                self.handle_event(event);
             }
         }
         self.finish();
@@ -136,7 +136,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Periodic housekeeping.
-    fn look_after(&mut self, now: Nanos) {
+    fn housekeeping(&mut self, now: Nanos) {
         for id in 0..self.clients.len() {
             let client = &self.clients[id];
             if !client.is_idle() && client.began + self.plan.timeout <= now {
@@ -209,7 +209,7 @@ impl<'a> Worker<'a> {
             if server.is_none() {
                 // Noted first, so that it is counted if there is no connection.
                 client.asked.push_back((asked, due));
-                if !client.choose(to, self.ear.registry())? && !wire.greeting.is_empty() {
+                if !client.choose(to, self.poller.registry())? && !wire.greeting.is_empty() {
                     client.out.extend_from_slice(&wire.greeting);
                     client.asked.push_front((Asked::Greeting, due));
                 }
@@ -229,7 +229,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Handles an event on a connection.
-    fn hear(&mut self, event: &Event) {
+    fn handle_event(&mut self, event: &Event) {
         if event.token() == TIMER {
             return;
         }
@@ -264,7 +264,7 @@ impl<'a> Worker<'a> {
                     let fresh = self.clients[id].decrypt(&buffer[..length], &mut plain);
                     let done = fresh
                         .map_err(|error| broken(&error))
-                        .and_then(|fresh| self.judge(id, fresh, is_last, now));
+                        .and_then(|fresh| self.check_responses(id, fresh, is_last, now));
                     done.map(|is_done| (is_done, is_last || !is_all(length)))
                 }
                 Err(error) => Err(broken(&error)),
@@ -289,7 +289,13 @@ impl<'a> Worker<'a> {
 
     /// Parses the received responses. Returns whether the batch is complete. `is_last`: the server
     /// closed the connection after them.
-    fn judge(&mut self, id: usize, fresh: &[u8], is_last: bool, now: Nanos) -> Result<bool, Wrong> {
+    fn check_responses(
+        &mut self,
+        id: usize,
+        fresh: &[u8],
+        is_last: bool,
+        now: Nanos,
+    ) -> Result<bool, Wrong> {
         let client = &mut self.clients[id];
         let wire = &self.plan.wires[client.server()];
         let mut joined = std::mem::take(&mut client.partial);

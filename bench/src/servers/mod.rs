@@ -30,9 +30,9 @@ pub(crate) mod process;
 mod start;
 
 /// How long servers may take until they are ready.
-const PATIENCE: Nanos = 60 * SECOND;
+const STARTUP_TIMEOUT: Nanos = 60 * SECOND;
 /// Polling interval.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The port range, below the ephemeral ports.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// Kinds of file systems that keep nothing on a disk: tmpfs and ramfs.
@@ -53,7 +53,7 @@ pub(crate) struct Fleet {
     pub(crate) kind: Kind,
     servers: Vec<Server>,
     /// Where clients reach them.
-    doors: Vec<Listener>,
+    listeners: Vec<Listener>,
 }
 
 /// What servers speak at some of their ports.
@@ -124,31 +124,32 @@ impl<'a> Site<'a> {
         &self,
         servers: &mut [Server],
         what: &str,
-        mut look: impl FnMut() -> Result<T, String>,
+        mut poll: impl FnMut() -> Result<T, String>,
     ) -> Result<T, BenchError> {
-        let deadline = clock::now() + PATIENCE;
+        let deadline = clock::now() + STARTUP_TIMEOUT;
         loop {
-            let missing = match look() {
+            let missing = match poll() {
                 Ok(found) => return Ok(found),
                 Err(missing) => missing,
             };
             if let Some(died) = servers.iter_mut().find_map(Server::died) {
                 return Err(died);
             }
-            self.go_on()?;
+            self.check_interrupted()?;
             if deadline <= clock::now() {
-                let what = format!("{what}, but not within {} s: {missing}", PATIENCE / SECOND);
+                let what =
+                    format!("{what}, but not within {} s: {missing}", STARTUP_TIMEOUT / SECOND);
                 return Err(BenchError::unavailable(
                     what,
                     "see whether the machine is busy, then try again",
                 ));
             }
-            clock::pause(LOOK_INTERVAL);
+            clock::pause(POLL_INTERVAL);
         }
     }
 
     /// Fails if interrupted.
-    pub(crate) fn go_on(&self) -> Result<(), BenchError> {
+    pub(crate) fn check_interrupted(&self) -> Result<(), BenchError> {
         if self.stop.load(Ordering::Relaxed) {
             let next = "start it again; all servers that were started for it are ended";
             return Err(BenchError::unexpected("interrupted", next));
@@ -176,18 +177,19 @@ impl Fleet {
         route: Route,
         shape: &Shape,
     ) -> Result<(Target, Shape), BenchError> {
-        let fits = |door: &&Listener| {
-            protocols.contains(&door.protocol) && door.route.is_none_or(|only| only == route)
+        let fits = |listener: &&Listener| {
+            protocols.contains(&listener.protocol)
+                && listener.route.is_none_or(|only| only == route)
         };
-        let door = self.doors.iter().find(fits).ok_or_else(|| {
+        let listener = self.listeners.iter().find(fits).ok_or_else(|| {
             BenchError::usage(format!("{} does not speak {protocols:?}", self.name), "see --help")
         })?;
         // Servers that stand alone, and followers that only copy, have nobody to route to.
         let leads = matches!(self.kind, Kind::Steadfast | Kind::Etcd) && route == Route::Leader;
         let route = if leads { Route::Leader } else { Route::Any };
         let replicas = u32::from(self.kind == Kind::Redis);
-        let shape = Shape { protocol: door.protocol, replicas, ..shape.clone() };
-        Ok((Target::routed(door.endpoints.clone(), route, &shape)?, shape))
+        let shape = Shape { protocol: listener.protocol, replicas, ..shape.clone() };
+        Ok((Target::routed(listener.endpoints.clone(), route, &shape)?, shape))
     }
 
     /// Returns how many servers it has.
@@ -209,7 +211,7 @@ impl Fleet {
             Kind::Etcd => "etcd_disk_wal_fsync_duration_seconds_count",
             Kind::Redis | Kind::RedisAlone | Kind::Bare => return None,
         };
-        let metrics = self.doors.first()?.endpoints.iter().map(|endpoint| {
+        let metrics = self.listeners.first()?.endpoints.iter().map(|endpoint| {
             let text = String::from_utf8(endpoint.ask("/metrics", None, "").ok()?).ok()?;
             let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             value?.split(' ').next()?.parse::<f64>().ok()

@@ -71,13 +71,13 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
     site.until(&mut servers, "all shards should be led by the node that is preferred", || {
         settled(&endpoints[0], spec.shards)
     })?;
-    let door = |protocol, route, endpoints| Listener { protocol, route, endpoints };
-    let doors = vec![
-        door(Protocol::Http, None, endpoints),
-        door(Protocol::Redis, Some(Route::Any), resolve(&redis)?),
-        door(Protocol::Redis, Some(Route::Leader), resolve(&cluster)?),
+    let listener = |protocol, route, endpoints| Listener { protocol, route, endpoints };
+    let listeners = vec![
+        listener(Protocol::Http, None, endpoints),
+        listener(Protocol::Redis, Some(Route::Any), resolve(&redis)?),
+        listener(Protocol::Redis, Some(Route::Leader), resolve(&cluster)?),
     ];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
+    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
 /// Returns an error until leadership is balanced.
@@ -136,8 +136,8 @@ pub(super) fn etcd(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     site.until(&mut servers, "all members of etcd should be healthy", || {
         endpoints.iter().try_for_each(|member| member.ask("/health", None, "").map(drop))
     })?;
-    let doors = vec![Listener { protocol: Protocol::Etcd, route: None, endpoints }];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
+    let listeners = vec![Listener { protocol: Protocol::Etcd, route: None, endpoints }];
+    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
 /// Starts a Redis: with replicas, all of which write each change to their disks before they answer; or alone,
@@ -167,8 +167,8 @@ pub(super) fn redis(spec: &Spec, site: &Site<'_>, replicas: u16) -> Result<Fleet
         let online = state.matches("state=online").count();
         if online == usize::from(replicas) { Ok(()) } else { Err(format!("{online} are")) }
     })?;
-    let doors = vec![Listener { protocol: Protocol::Redis, route: None, endpoints }];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
+    let listeners = vec![Listener { protocol: Protocol::Redis, route: None, endpoints }];
+    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
 /// Starts the bare server.
@@ -185,14 +185,14 @@ pub(super) fn bare(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     site.until(&mut servers, "the bare server should answer", || {
         endpoints[0].ask("/livez", None, "").map(drop)
     })?;
-    let doors = vec![Listener { protocol: Protocol::Http, route: None, endpoints }];
-    Ok(Fleet { name, kind: spec.kind, servers, doors })
+    let listeners = vec![Listener { protocol: Protocol::Http, route: None, endpoints }];
+    Ok(Fleet { name, kind: spec.kind, servers, listeners })
 }
 
 /// Gracefully restarts the last server of a steadfast fleet.
 pub(super) fn again(fleet: &mut Fleet, site: &Site<'_>) -> Result<Nanos, BenchError> {
     let none = || BenchError::usage("only nodes of steadfast are started again", "see --help");
-    let endpoint = fleet.doors.first().and_then(|door| door.endpoints.last()).cloned();
+    let endpoint = fleet.listeners.first().and_then(|listener| listener.endpoints.last()).cloned();
     let (server, endpoint) = fleet.servers.last_mut().zip(endpoint).ok_or_else(none)?;
     if fleet.kind != Kind::Steadfast {
         return Err(none());

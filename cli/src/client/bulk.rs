@@ -6,7 +6,7 @@ use bytes::Bytes;
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
 
-use super::error::deepest;
+use super::error::root_cause;
 use super::kv::Consistency;
 use super::{ANSWER_GRACE, Answer, Call, Client, ClientError};
 use super::{push_parameter, read_body};
@@ -50,7 +50,7 @@ impl Client {
         }
         let call = &Call::new(Method::GET, target);
         let begin = |endpoint: String| async move { self.stream_from(&endpoint, call).await };
-        self.in_turn(None, self.deadline(call), begin).await
+        self.with_failover(None, self.deadline(call), begin).await
     }
 
     /// Sends a call whose answer is read piece by piece.
@@ -61,14 +61,14 @@ impl Client {
     ) -> Result<Export, ClientError> {
         let sending = self.request(endpoint, call, self.timeout).send();
         let silent = || silent(endpoint);
-        let sent = timeout(self.patience(), sending).await.map_err(|_elapsed| silent())?;
+        let sent = timeout(self.default_timeout(), sending).await.map_err(|_elapsed| silent())?;
         let response = sent.map_err(|error| ClientError::from_send(endpoint, false, &error))?;
         let endpoint = endpoint.to_owned();
         if response.status() == StatusCode::OK {
             return Ok(Export { response, endpoint });
         }
         let (status, headers) = (response.status(), response.headers().clone());
-        let body = timeout(self.patience(), read_body(response)).await;
+        let body = timeout(self.default_timeout(), read_body(response)).await;
         let body = body.map_err(|_elapsed| silent())?;
         let broken =
             |why| ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
@@ -80,7 +80,7 @@ impl Client {
         })
     }
 
-    fn patience(&self) -> Duration {
+    fn default_timeout(&self) -> Duration {
         self.timeout.unwrap_or(PIECE_TIMEOUT) + ANSWER_GRACE
     }
 
@@ -101,7 +101,7 @@ impl Client {
         let call = Call {
             headers: vec![("content-type", NDJSON.to_owned())],
             body: lines,
-            patience: IMPORT_TIMEOUT,
+            default_timeout: IMPORT_TIMEOUT,
             ..Call::new(Method::POST, target)
         };
         self.send(call).await?.json(true)
@@ -120,7 +120,7 @@ impl Export {
         let chunk = waiting.await.map_err(|_elapsed| silent(&self.endpoint))?;
         chunk.map_err(|error| ClientError::NoAnswer {
             endpoint: self.endpoint.clone(),
-            why: deepest(&error),
+            why: root_cause(&error),
             mutates: false,
         })
     }

@@ -29,7 +29,7 @@ impl Client {
     /// Bootstraps a cluster, or resumes an earlier attempt.
     pub async fn init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
         let call = || Call {
-            patience: INIT_TIMEOUT,
+            default_timeout: INIT_TIMEOUT,
             ..Call::post_json("/v1/cluster/init".to_owned(), request)
         };
         let deadline = self.deadline(&call());
@@ -64,7 +64,7 @@ impl Client {
     /// Returns the cache statistics of the node at `endpoint`.
     pub async fn cache(&self, endpoint: &str) -> Result<CacheView, ClientError> {
         let call = Call {
-            patience: VIEW_TIMEOUT,
+            default_timeout: VIEW_TIMEOUT,
             takes_timeout: false,
             ..Call::new(Method::GET, "/v1/cache".to_owned())
         };
@@ -80,7 +80,7 @@ impl Client {
     ) -> Result<TopKeys, ClientError> {
         let target = format!("/v1/cache/keys?by={}&limit={count}", rank.name());
         let call = Call {
-            patience: TOP_KEYS_TIMEOUT,
+            default_timeout: TOP_KEYS_TIMEOUT,
             takes_timeout: false,
             ..Call::new(Method::GET, target)
         };
@@ -101,7 +101,7 @@ impl Client {
     /// Makes a replica of `shard` snapshot its state.
     pub async fn snapshot(&self, shard: u32) -> Result<SnapshotAnswer, ClientError> {
         let call = Call {
-            patience: SNAPSHOT_TIMEOUT,
+            default_timeout: SNAPSHOT_TIMEOUT,
             ..Call::new(Method::POST, format!("/v1/shards/{shard}/snapshot"))
         };
         self.send(call).await?.json(true)
@@ -111,7 +111,7 @@ impl Client {
     pub async fn view(&self, endpoint: &str) -> Result<ClusterView, ClientError> {
         let endpoint = self.endpoint(endpoint)?;
         let call = Call {
-            patience: VIEW_TIMEOUT,
+            default_timeout: VIEW_TIMEOUT,
             takes_timeout: false,
             ..Call::new(Method::GET, "/v1/cluster".to_owned())
         };
@@ -121,7 +121,7 @@ impl Client {
     /// Returns what a node knows of all nodes: the first that answers.
     pub async fn nodes(&self) -> Result<NodesView, ClientError> {
         let call = Call {
-            patience: VIEW_TIMEOUT,
+            default_timeout: VIEW_TIMEOUT,
             takes_timeout: false,
             ..Call::new(Method::GET, "/v1/cluster/nodes".to_owned())
         };
@@ -132,7 +132,7 @@ impl Client {
     pub async fn shards(&self, endpoint: &str) -> Result<ShardsView, ClientError> {
         let endpoint = self.endpoint(endpoint)?;
         let call = Call {
-            patience: VIEW_TIMEOUT,
+            default_timeout: VIEW_TIMEOUT,
             takes_timeout: false,
             ..Call::new(Method::GET, "/v1/cluster/shards".to_owned())
         };
@@ -151,7 +151,7 @@ impl Client {
     pub async fn shard_hash(&self, endpoint: &str, shard: u32) -> Result<ShardHash, ClientError> {
         let endpoint = self.endpoint(endpoint)?;
         let call = Call {
-            patience: VIEW_TIMEOUT,
+            default_timeout: VIEW_TIMEOUT,
             takes_timeout: false,
             ..Call::new(Method::GET, format!("/v1/shards/{shard}/hash"))
         };

@@ -20,7 +20,7 @@ impl Client {
         let call = Call::post_json(PATH.to_owned(), &request);
         // The first argument is nearly always a key; if not, any node can serve the command.
         let answer = match words.get(1) {
-            Some(key) => self.send_about(key, call).await?,
+            Some(key) => self.send_routed(key, call).await?,
             None => self.send(call).await?,
         };
         let CommandAnswer { result } = answer.json(true)?;

@@ -95,10 +95,10 @@ impl ClientError {
     /// Sorts out why a request was not answered.
     pub(super) fn from_send(endpoint: &str, mutates: bool, error: &reqwest::Error) -> Self {
         let endpoint = endpoint.to_owned();
-        if error.is_connect() || is_turned_away(&deepest(error)) {
-            return Self::Unreachable { tried: vec![(endpoint, deepest(error))] };
+        if error.is_connect() || is_certificate_rejected(&root_cause(error)) {
+            return Self::Unreachable { tried: vec![(endpoint, root_cause(error))] };
         }
-        let why = match deepest(error) {
+        let why = match root_cause(error) {
             _ if error.is_timeout() => "no answer in time".to_owned(),
             // Each node has both ports, and they are easily mixed up.
             why if why == NO_HTTP => {
@@ -144,14 +144,14 @@ impl ClientError {
     pub fn advice(&self) -> String {
         match self {
             Self::BadEndpoint { .. } => "--endpoint 127.0.0.1:7301".to_owned(),
-            Self::Unreachable { tried } if tried.iter().any(|(_, why)| is_turned_away(why)) => {
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| is_certificate_rejected(why)) => {
                 "--cert FILE, or STEADFAST_CERT: a certificate for clients that the nodes believe, with its key"
                     .to_owned()
             }
             Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains("for name")) => {
                 "--endpoint with one of the names that the node's certificate has".to_owned()
             }
-            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(NO_BELIEF)) => {
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(UNTRUSTED)) => {
                 "--ca FILE, or STEADFAST_CA: the CA that signs the certificates of the nodes".to_owned()
             }
             Self::Unreachable { .. } => {
@@ -178,17 +178,17 @@ impl ClientError {
 const NO_HTTP: &str = "invalid HTTP version parsed";
 
 /// The message for an untrusted server certificate.
-const NO_BELIEF: &str = "invalid peer certificate";
+const UNTRUSTED: &str = "invalid peer certificate";
 
 /// Whether a node rejected or required a client certificate. That happens in the handshake, so any
 /// request already sent was not read.
-fn is_turned_away(why: &str) -> bool {
+fn is_certificate_rejected(why: &str) -> bool {
     let alert = why.strip_prefix("received fatal alert: ");
     alert.is_some_and(|alert| alert.contains("Certificate") || alert == "UnknownCA")
 }
 
 /// Returns the root cause, which is the informative one.
-pub(super) fn deepest(error: &dyn std::error::Error) -> String {
+pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
         deepest = source;

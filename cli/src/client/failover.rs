@@ -30,10 +30,10 @@ use crate::api::problem::{Outcome, code};
 pub(super) const READY_PATH: &str = "/readyz";
 
 /// Minimum hedging delay: how long to wait before also asking another node. It grows with latency.
-const MOMENT_MIN: Duration = Duration::from_millis(250);
-const MOMENT_MAX: Duration = Duration::from_secs(1);
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(250);
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The hedging delay as a multiple of the usual latency.
-const PATIENCE: u32 = 4;
+const HEDGE_FACTOR: u32 = 4;
 /// How long after a response a node gets writes without a probe.
 const TRUSTED: Duration = Duration::from_secs(1);
 /// How long an unresponsive node is tried last.
@@ -46,19 +46,19 @@ pub(super) struct NodeHealth(Mutex<State>);
 #[derive(Debug)]
 struct State {
     /// The hedging delay.
-    moment: Duration,
-    nodes: BTreeMap<String, Sight>,
+    hedge_delay: Duration,
+    nodes: BTreeMap<String, LastSeen>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Sight {
+enum LastSeen {
     Answered { at: Instant },
     Silent { until: Instant },
 }
 
 impl Default for NodeHealth {
     fn default() -> Self {
-        Self(Mutex::new(State { moment: MOMENT_MIN, nodes: BTreeMap::new() }))
+        Self(Mutex::new(State { hedge_delay: HEDGE_DELAY_MIN, nodes: BTreeMap::new() }))
     }
 }
 
@@ -68,25 +68,25 @@ impl NodeHealth {
     }
 
     /// Returns the hedging delay.
-    pub(super) fn moment(&self) -> Duration {
-        self.state().moment
+    pub(super) fn hedge_delay(&self) -> Duration {
+        self.state().hedge_delay
     }
 
     /// Records a response, with its latency if the request should have been quick.
     pub(super) fn answered(&self, endpoint: &str, took: Option<Duration>) {
         let mut state = self.state();
         // Only tests set a longer delay, which is kept.
-        if let Some(took) = took.filter(|_| state.moment <= MOMENT_MAX) {
-            let moment = (state.moment * 7 + took * PATIENCE) / 8;
-            state.moment = moment.clamp(MOMENT_MIN, MOMENT_MAX);
+        if let Some(took) = took.filter(|_| state.hedge_delay <= HEDGE_DELAY_MAX) {
+            let hedge_delay = (state.hedge_delay * 7 + took * HEDGE_FACTOR) / 8;
+            state.hedge_delay = hedge_delay.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX);
         }
-        state.nodes.insert(endpoint.to_owned(), Sight::Answered { at: Instant::now() });
+        state.nodes.insert(endpoint.to_owned(), LastSeen::Answered { at: Instant::now() });
     }
 
     /// Records that a node is unresponsive.
     pub(super) fn silent(&self, endpoint: &str) {
         let until = Instant::now() + AVOIDED;
-        self.state().nodes.insert(endpoint.to_owned(), Sight::Silent { until });
+        self.state().nodes.insert(endpoint.to_owned(), LastSeen::Silent { until });
     }
 
     /// Forgets a node's last response.
@@ -95,32 +95,32 @@ impl NodeHealth {
     }
 
     fn is_trusted(&self, endpoint: &str) -> bool {
-        let sight = self.state().nodes.get(endpoint).copied();
-        matches!(sight, Some(Sight::Answered { at }) if at.elapsed() < TRUSTED)
+        let last_seen = self.state().nodes.get(endpoint).copied();
+        matches!(last_seen, Some(LastSeen::Answered { at }) if at.elapsed() < TRUSTED)
     }
 
     /// Whether a node has answered anything since then.
     fn has_answered_since(&self, endpoint: &str, then: Instant) -> bool {
-        let sight = self.state().nodes.get(endpoint).copied();
-        matches!(sight, Some(Sight::Answered { at }) if then < at)
+        let last_seen = self.state().nodes.get(endpoint).copied();
+        matches!(last_seen, Some(LastSeen::Answered { at }) if then < at)
     }
 
     /// Sorts unresponsive nodes last. One call at a time probes whether one is back.
     fn sort(&self, endpoints: &mut [String]) {
         let (mut state, now) = (self.state(), Instant::now());
         endpoints.sort_by_key(|endpoint| {
-            matches!(state.nodes.get(endpoint), Some(Sight::Silent { until }) if now < *until)
+            matches!(state.nodes.get(endpoint), Some(LastSeen::Silent { until }) if now < *until)
         });
         let first = endpoints.first().and_then(|first| state.nodes.get_mut(first));
-        if let Some(Sight::Silent { until }) = first {
+        if let Some(LastSeen::Silent { until }) = first {
             *until = now + AVOIDED;
         }
     }
 
     /// Disables hedging for tests that count requests, because a busy machine would trigger it.
     #[cfg(test)]
-    pub(super) fn be_patient(&self) {
-        self.state().moment = Duration::from_secs(1_000);
+    pub(super) fn disable_hedging(&self) {
+        self.state().hedge_delay = Duration::from_secs(1_000);
     }
 }
 
@@ -139,14 +139,14 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         let send = |endpoint: String| async move { self.send_to(&endpoint, call, deadline).await };
         if call.mutates || !call.waits.is_zero() {
-            self.in_turn(best, deadline, send).await
+            self.with_failover(best, deadline, send).await
         } else {
-            self.first(&self.in_order(best), send).await
+            self.hedged(&self.in_order(best), send).await
         }
     }
 
     /// Tries `take` on one responsive node after another until it succeeds.
-    pub(super) async fn in_turn<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(super) async fn with_failover<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         best: Option<String>,
         deadline: Instant,
@@ -159,7 +159,7 @@ impl Client {
             let endpoint = if no_choice || self.seen.is_trusted(&first) {
                 first
             } else {
-                match self.one_that_answers(&endpoints, deadline).await {
+                match self.responsive_node(&endpoints, deadline).await {
                     Ok(endpoint) => endpoint,
                     Err(error) => {
                         failed.push(error);
@@ -169,7 +169,7 @@ impl Client {
             };
             endpoints.retain(|other| *other != endpoint);
             let mut taking = pin!(take(endpoint.clone()));
-            let taken = match timeout(self.seen.moment(), &mut taking).await {
+            let taken = match timeout(self.seen.hedge_delay(), &mut taking).await {
                 Ok(taken) => taken,
                 Err(_silent) => {
                     // It may be slow or gone, so the next write probes it first.
@@ -178,21 +178,21 @@ impl Client {
                 }
             };
             match taken {
-                Err(error) if is_passed_over(&error) => failed.push(error),
+                Err(error) if may_fail_over(&error) => failed.push(error),
                 taken => return taken,
             }
         }
-        Err(sum_up(failed))
+        Err(combine_errors(failed))
     }
 
     /// A hedged request: asks the next node when one fails or exceeds the hedging delay. The first
     /// response wins.
-    pub(super) async fn first<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(super) async fn hedged<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         endpoints: &[String],
         ask: impl Fn(String) -> F,
     ) -> Result<T, ClientError> {
-        let moment = self.seen.moment();
+        let hedge_delay = self.seen.hedge_delay();
         let (mut asked, mut failed) = (FuturesUnordered::new(), Vec::new());
         let mut endpoints = endpoints.iter();
         let (mut last, mut is_busy) = (None, false);
@@ -203,17 +203,19 @@ impl Client {
             }
             let begun = Instant::now();
             is_busy = false;
-            match timeout(moment, asked.next()).await {
-                Ok(Some(Err(error))) if is_passed_over(&error) => failed.push(error),
+            match timeout(hedge_delay, asked.next()).await {
+                Ok(Some(Err(error))) if may_fail_over(&error) => failed.push(error),
                 Ok(Some(answered)) => return answered,
-                Ok(None) => return Err(sum_up(failed)),
+                Ok(None) => return Err(combine_errors(failed)),
                 Err(_silent) => match last {
                     Some(endpoint) if self.seen.has_answered_since(endpoint, begun) => {
                         is_busy = true;
                     }
                     Some(endpoint) => self.seen.silent(endpoint),
                     // An explicit error is more useful than a timeout.
-                    None if failed.iter().any(is_word_of_node) => return Err(sum_up(failed)),
+                    None if failed.iter().any(is_node_error) => {
+                        return Err(combine_errors(failed));
+                    }
                     None => {}
                 },
             }
@@ -221,7 +223,7 @@ impl Client {
     }
 
     /// Returns a node that answers: one that is ready, if there is any.
-    async fn one_that_answers(
+    async fn responsive_node(
         &self,
         endpoints: &[String],
         deadline: Instant,
@@ -230,11 +232,11 @@ impl Client {
             &Call { takes_timeout: false, ..Call::new(Method::GET, READY_PATH.to_owned()) };
         let ask = |endpoint: String| async move {
             match self.send_to(&endpoint, question, deadline).await {
-                Err(error) if is_passed_over(&error) => Err(error),
+                Err(error) if may_fail_over(&error) => Err(error),
                 Ok(_) | Err(_) => Ok(endpoint),
             }
         };
-        match self.first(endpoints, ask).await {
+        match self.hedged(endpoints, ask).await {
             Err(ClientError::Problem { endpoint, .. }) => Ok(endpoint),
             answered => answered,
         }
@@ -256,7 +258,7 @@ impl Client {
 }
 
 /// Returns whether a node definitely did not apply the request and another one might.
-fn is_passed_over(error: &ClientError) -> bool {
+fn may_fail_over(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } => true,
         // Reads can always be retried.
@@ -270,13 +272,13 @@ fn is_passed_over(error: &ClientError) -> bool {
     }
 }
 
-fn is_word_of_node(error: &ClientError) -> bool {
+fn is_node_error(error: &ClientError) -> bool {
     matches!(error, ClientError::Problem { .. })
 }
 
 /// Combines the failures of all nodes: an explicit error if there is one, otherwise a list.
-fn sum_up(mut failed: Vec<ClientError>) -> ClientError {
-    let telling = failed.iter().position(is_word_of_node);
+fn combine_errors(mut failed: Vec<ClientError>) -> ClientError {
+    let telling = failed.iter().position(is_node_error);
     if let Some(at) = telling.or((failed.len() == 1).then_some(0)) {
         return failed.swap_remove(at);
     }

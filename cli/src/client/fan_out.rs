@@ -100,7 +100,7 @@ impl Client {
             let mutates = call.mutates;
             return self.send(call).await?.items(pieces.len(), mutates);
         };
-        self.look_up(router, Some(TABLE_AGE_MAX)).await;
+        self.refresh_table(router, Some(TABLE_AGE_MAX)).await;
         let mut parts: BTreeMap<Option<String>, Vec<usize>> = BTreeMap::new();
         for (place, piece) in pieces.iter().enumerate() {
             let leader = piece.slot.and_then(|slot| router.leader_of(slot));
@@ -111,7 +111,7 @@ impl Client {
             async move {
                 let sent = self.send_via(leader.clone(), &call, self.deadline(&call)).await;
                 if sent.as_ref().ok().map(|answer| &answer.endpoint) != leader.as_ref() {
-                    router.doubt();
+                    router.invalidate();
                 }
                 sent?.items(places.len(), call.mutates)
             }

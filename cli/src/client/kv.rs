@@ -136,7 +136,7 @@ impl Client {
         // Any replica gives a stale answer.
         let sent = match consistency {
             Consistency::Stale { .. } => self.send(call).await,
-            Consistency::Linearizable | Consistency::Lease => self.send_about(key, call).await,
+            Consistency::Linearizable | Consistency::Lease => self.send_routed(key, call).await,
         };
         as_read(sent)
     }
@@ -174,7 +174,7 @@ impl Client {
         }
         let call =
             Call { headers: condition.headers(), body: value, ..Call::new(Method::PUT, target) };
-        let answer = self.send_about(key, call).await?;
+        let answer = self.send_routed(key, call).await?;
         Ok(Stored {
             created: answer.status == StatusCode::CREATED,
             etag: text(&answer.headers, "etag").unwrap_or_default(),
@@ -188,7 +188,7 @@ impl Client {
     pub async fn delete(&self, key: &[u8], condition: &Condition) -> Result<Deleted, ClientError> {
         let call =
             Call { headers: condition.headers(), ..Call::new(Method::DELETE, key::target(key)) };
-        let answer = self.send_about(key, call).await?;
+        let answer = self.send_routed(key, call).await?;
         Ok(Deleted {
             existed: text(&answer.headers, header::EXISTED).as_deref() == Some("true"),
             revision: answer.revision(true)?,

@@ -27,14 +27,14 @@ impl Client {
         };
         let pieces: Vec<_> = keys.iter().map(piece).collect();
         let mut answer = self.send_many(&frame, &pieces).await?;
-        let mut missing = without_room(&answer.results);
+        let mut missing = did_not_fit(&answer.results);
         while !missing.is_empty() {
             let again: Vec<_> = missing.iter().map(|place| pieces[*place].clone()).collect();
             let Ok(more) = self.send_many(&frame, &again).await else { break };
             for (place, item) in missing.iter().zip(more.results) {
                 answer.results[*place] = item;
             }
-            let still = without_room(&answer.results);
+            let still = did_not_fit(&answer.results);
             if still.len() == missing.len() {
                 break;
             }
@@ -59,7 +59,7 @@ impl Client {
 }
 
 /// Returns the indexes of reads that did not fit in their response.
-fn without_room(results: &[Item]) -> Vec<usize> {
+fn did_not_fit(results: &[Item]) -> Vec<usize> {
     let full = |item: &Item| item.problem.as_ref().is_some_and(|it| it.code == code::RESPONSE_FULL);
     let places = results.iter().enumerate().filter(|(_, item)| full(item));
     places.map(|(place, _)| place).collect()

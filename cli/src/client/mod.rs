@@ -112,7 +112,7 @@ struct Call {
     /// What `--show-curl` shows in place of a body that has a secret.
     shown_body: Option<Bytes>,
     /// The default timeout.
-    patience: Duration,
+    default_timeout: Duration,
     /// Extra time for a long poll.
     waits: Duration,
     /// Whether the server takes the caller's timeout as a parameter.
@@ -223,7 +223,7 @@ impl Client {
 
     /// Returns when a call that begins now must be over, all its attempts together.
     fn deadline(&self, call: &Call) -> Instant {
-        Instant::now() + self.timeout.unwrap_or(call.patience) + call.waits
+        Instant::now() + self.timeout.unwrap_or(call.default_timeout) + call.waits
     }
 
     /// Sends `call` to this endpoint, following redirects.
@@ -314,7 +314,7 @@ impl Call {
             headers: Vec::new(),
             body: Bytes::new(),
             shown_body: None,
-            patience: if mutates { WRITE_TIMEOUT_DEFAULT } else { READ_TIMEOUT_DEFAULT },
+            default_timeout: if mutates { WRITE_TIMEOUT_DEFAULT } else { READ_TIMEOUT_DEFAULT },
             waits: Duration::ZERO,
             takes_timeout: true,
         }
@@ -336,7 +336,7 @@ impl Call {
 
     /// Marks the request as read-only, whatever its method.
     fn reading(self) -> Self {
-        Self { mutates: false, patience: READ_TIMEOUT_DEFAULT, ..self }
+        Self { mutates: false, default_timeout: READ_TIMEOUT_DEFAULT, ..self }
     }
 
     /// Returns the same request with one more header.
@@ -416,7 +416,7 @@ fn push_parameter(target: &mut String, name: &str, value: &str) {
 /// Reads a whole body, up to a bound.
 async fn read_body(mut response: reqwest::Response) -> Result<Bytes, String> {
     let mut body = BytesMut::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| error::deepest(&error))? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| error::root_cause(&error))? {
         if ANSWER_BYTES_MAX < body.len() + chunk.len() {
             return Err(format!("its answer is longer than {ANSWER_BYTES_MAX} bytes"));
         }

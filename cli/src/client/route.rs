@@ -99,7 +99,7 @@ impl Router {
     }
 
     /// Returns whether the caller should refresh the table: one at a time, and rate-limited.
-    fn shall_read(&self, age_max: Option<Duration>) -> bool {
+    fn should_refresh(&self, age_max: Option<Duration>) -> bool {
         let mut state = self.state();
         let now = Instant::now();
         let old = age_max.is_some_and(|max| state.read.is_none_or(|read| max < now - read));
@@ -121,13 +121,13 @@ impl Router {
     }
 
     /// Marks the table as possibly stale.
-    pub(super) fn doubt(&self) {
+    pub(super) fn invalidate(&self) {
         self.state().fresh = false;
     }
 
     /// Learns from the headers of an answer about a key who leads its shard, and whether the slot map has
     /// changed.
-    fn hear(&self, headers: &HeaderMap) {
+    fn observe(&self, headers: &HeaderMap) {
         let mut state = self.state();
         let epoch: Option<u64> = number(headers, header::MAP_EPOCH);
         if epoch.is_some_and(|epoch| state.table.map_epoch < epoch) {
@@ -154,22 +154,22 @@ impl Client {
     }
 
     /// Sends `call` to the leader of `key`, if known.
-    pub(super) async fn send_about(&self, key: &[u8], call: Call) -> Result<Answer, ClientError> {
+    pub(super) async fn send_routed(&self, key: &[u8], call: Call) -> Result<Answer, ClientError> {
         let Some(router) = self.router.as_deref() else { return self.send(call).await };
         let deadline = self.deadline(&call);
-        self.look_up(router, None).await;
+        self.refresh_table(router, None).await;
         let answered = self.send_via(router.leader_of(slot::of(key)), &call, deadline).await;
         match &answered {
-            Ok(Answer { headers, .. }) => router.hear(headers),
-            Err(ClientError::Problem { headers, .. }) => router.hear(headers),
-            Err(_) => router.doubt(),
+            Ok(Answer { headers, .. }) => router.observe(headers),
+            Err(ClientError::Problem { headers, .. }) => router.observe(headers),
+            Err(_) => router.invalidate(),
         }
         answered
     }
 
     /// Refreshes the table if it is missing or stale.
-    pub(super) async fn look_up(&self, router: &Router, age_max: Option<Duration>) {
-        if router.shall_read(age_max) {
+    pub(super) async fn refresh_table(&self, router: &Router, age_max: Option<Duration>) {
+        if router.should_refresh(age_max) {
             self.read_table(router).await;
         }
     }
@@ -181,7 +181,7 @@ impl Client {
         let mut best: Option<Routing> = None;
         for endpoint in self.in_order(None) {
             let read = self.send_once(&endpoint, &call, self.deadline(&call));
-            let Ok(read) = timeout(self.seen.moment(), read).await else {
+            let Ok(read) = timeout(self.seen.hedge_delay(), read).await else {
                 self.seen.silent(&endpoint);
                 continue;
             };

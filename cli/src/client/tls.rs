@@ -60,7 +60,7 @@ impl Tls {
             // System trust stores often contain invalid certificates.
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
-        let config = believing(roots);
+        let config = trusting(roots);
         let option = |name: &str, path: Option<&Path>| {
             path.map(|path| format!(" {name} {}", quoted(&path.display().to_string())))
         };
@@ -84,7 +84,7 @@ impl Tls {
 
     /// Trusts no CA, which is enough for `http://`.
     pub(super) fn none() -> Self {
-        let config = believing(RootCertStore::empty()).with_no_client_auth();
+        let config = trusting(RootCertStore::empty()).with_no_client_auth();
         Self { config, curl: String::new() }
     }
 }
@@ -100,7 +100,7 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
-fn believing(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has ciphers for all versions")

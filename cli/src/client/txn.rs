@@ -20,7 +20,7 @@ impl Client {
         let call = Call::post_json(PATH.to_owned(), request);
         // All keys are in one slot, so any of them can route.
         let answer = match first_key(request) {
-            Some(key) => self.send_about(&key, call).await?,
+            Some(key) => self.send_routed(&key, call).await?,
             None => self.send(call).await?,
         };
         Ok(Transacted { answer: answer.json(true)?, facts: Facts::of(&answer.headers) })

@@ -65,7 +65,7 @@ impl Client {
             let first = connection.next().await?;
             Ok((connection, first.position))
         };
-        self.in_turn(None, self.deadline(call), open).await
+        self.with_failover(None, self.deadline(call), open).await
     }
 }
 

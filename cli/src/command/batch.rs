@@ -162,13 +162,13 @@ impl Do {
     /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| word.as_bytes()).collect();
-        let done = client.command(&words).await.map_err(in_words_of_a_shell)?;
+        let done = client.command(&words).await.map_err(for_shell)?;
         Ok(Output::Data(Data::Commanded(done)))
     }
 }
 
 /// Strips what is only for programs from an error: Redis's error prefix and the example request.
-fn in_words_of_a_shell(mut error: ClientError) -> CommandError {
+fn for_shell(mut error: ClientError) -> CommandError {
     let ClientError::Problem { problem, .. } = &mut error else { return error.into() };
     if let Some(detail) = problem.detail.strip_prefix("ERR ") {
         problem.detail = detail.to_owned();
@@ -218,7 +218,7 @@ mod tests {
                 "outcome": "not_applied", "retry": "never",
             }))
             .expect("a problem");
-            let error = in_words_of_a_shell(ClientError::Problem {
+            let error = for_shell(ClientError::Problem {
                 endpoint: String::new(),
                 headers: Box::default(),
                 problem: Box::new(problem),

@@ -118,7 +118,7 @@ impl Export {
             None => write(&mut io::stdout().lock()),
         };
         match written {
-            Err(error) if !is_left(&error) => {
+            Err(error) if !is_broken_pipe(&error) => {
                 Err(cut(&error.to_string(), self.file.as_deref(), false))
             }
             Ok(()) | Err(_) => Ok(()),
@@ -131,7 +131,7 @@ impl Export {
         let prefix = self.prefix.into_vec();
         let begun = match &self.file {
             Some(path) if self.resume && path.exists() => Some(reopen(path, &prefix)?),
-            Some(path) => is_free(path).map(|()| None)?,
+            Some(path) => check_absent(path).map(|()| None)?,
             None => None,
         };
         let (out, cursor, keys) = match begun {
@@ -159,7 +159,7 @@ impl Export {
         }
         bar.finish_and_clear();
         let unwritten = unwritten.or_else(|| sink.out.flush().err());
-        if unwritten.as_ref().is_some_and(is_left) {
+        if unwritten.as_ref().is_some_and(is_broken_pipe) {
             return Ok(exported(sink.keys, self.file, age_ms));
         }
         let why = match (unwritten, sink.end()) {
@@ -281,7 +281,7 @@ fn exported(keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64>) -> Outp
 }
 
 /// Rejects a file that is there already.
-fn is_free(path: &Path) -> Result<(), CommandError> {
+fn check_absent(path: &Path) -> Result<(), CommandError> {
     match path.symlink_metadata() {
         Ok(_there) => Err(unwritable(path, &io::ErrorKind::AlreadyExists.into())),
         Err(_not_there) => Ok(()),
@@ -305,7 +305,7 @@ fn unwritable(path: &Path, error: &io::Error) -> CommandError {
 }
 
 /// Whether the pipe was closed, as by `head`.
-fn is_left(error: &io::Error) -> bool {
+fn is_broken_pipe(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::BrokenPipe
 }
 

@@ -229,7 +229,7 @@ pub enum CommandError {
     },
     /// A key did not appear in time.
     #[error("there is no such key after {}", duration::format_ms(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX)))]
-    NotThere {
+    NotAppeared {
         /// How long was waited for it.
         waited: Duration,
     },
@@ -308,7 +308,7 @@ impl CommandError {
         match self {
             Self::Client(error) | Self::Import { error, .. } => error.exit(),
             Self::Cut { .. } => Exit::Unexpected,
-            Self::Unchanged { .. } | Self::NotThere { .. } => Exit::WaitDeadline,
+            Self::Unchanged { .. } | Self::NotAppeared { .. } => Exit::WaitDeadline,
             Self::Usage { .. } | Self::Token(_) | Self::Tls(_) => Exit::Usage,
             Self::Unseen { .. } => Exit::Unavailable,
             Self::Refused { .. } => Exit::Refused,
@@ -326,10 +326,14 @@ impl CommandError {
                     if in_doubt { "and some after it may be" } else { "and nothing after it" };
                 let advice = "correct what it names, then the same command with --resume; standard input \
                               cannot be resumed, but a file that has it can be imported anew";
-                return told(self, &format!("all up to that line is imported, {rest}"), advice);
+                return format_error(
+                    self,
+                    &format!("all up to that line is imported, {rest}"),
+                    advice,
+                );
             }
-            Self::Cut { state, advice, .. } => return told(self, state, advice),
-            Self::Unchanged { .. } | Self::NotThere { .. } => {
+            Self::Cut { state, advice, .. } => return format_error(self, state, advice),
+            Self::Unchanged { .. } | Self::NotAppeared { .. } => {
                 (state(Exit::WaitDeadline), "the same command waits again".to_owned())
             }
             Self::Usage { advice, .. } | Self::Refused { advice, .. } => {
@@ -348,7 +352,7 @@ impl CommandError {
             }
             Self::NoSuchShard { .. } => (state(Exit::NotFound), "steadfast shard list".to_owned()),
         };
-        told(self, state, &advice)
+        format_error(self, state, &advice)
     }
 }
 
@@ -365,7 +369,7 @@ pub fn end(result: Result<Output, CommandError>, globals: &Globals) -> ExitCode 
 }
 
 /// Formats an error with the resulting state and advice.
-fn told(error: &CommandError, state: &str, advice: &str) -> String {
+fn format_error(error: &CommandError, state: &str, advice: &str) -> String {
     let next = if advice.is_empty() { String::new() } else { format!("\n  next   {advice}") };
     format!("error: {error}\n  state  {state}{next}")
 }
@@ -394,7 +398,7 @@ fn finish(output: &Output, globals: &Globals) -> Exit {
     let mut stdout = std::io::stdout().lock();
     let style = Style::of_stdout(globals.no_color);
     let written = output.write(globals.output, style, &mut stdout).and_then(|()| stdout.flush());
-    if let Some(talk) = output.talk().filter(|_| !globals.quiet) {
+    if let Some(talk) = output.remarks().filter(|_| !globals.quiet) {
         say(&talk);
     }
     match written {

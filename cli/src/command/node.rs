@@ -355,7 +355,7 @@ async fn begin_as_shown(
                 advice: plan.hint.unwrap_or_default(),
             });
         }
-        if agreed.as_ref().is_none_or(|agreed| !says_the_same(agreed, &plan)) {
+        if agreed.as_ref().is_none_or(|agreed| !is_equivalent(agreed, &plan)) {
             if agreed.is_some() {
                 say("\nthe cluster has changed meanwhile, and this would be done now:");
             }
@@ -369,7 +369,7 @@ async fn begin_as_shown(
 }
 
 /// Whether confirming one plan also confirms the other.
-fn says_the_same(agreed: &Plan, plan: &Plan) -> bool {
+fn is_equivalent(agreed: &Plan, plan: &Plan) -> bool {
     // Their bytes grow and shrink with the data.
     let moves = |plan: &Plan| -> Vec<_> {
         let changes = plan.changes.iter();
@@ -402,7 +402,7 @@ fn is_yes(question: &str, answers: &mut impl BufRead) -> bool {
 }
 
 /// Polling interval.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to keep polling without a response. A node that does not know the operation yet counts
 /// as none.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -429,7 +429,7 @@ async fn watch(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
     let mut heard = Instant::now();
     while seen.state == State::Running && heard.elapsed() < SILENCE_MAX {
         show(bar, seen);
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
         if let Ok(operation) = client.operation(seen.id).await {
             (*seen, heard) = (operation, Instant::now());
         }

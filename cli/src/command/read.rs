@@ -130,7 +130,7 @@ impl Get {
             (None, Some(waited)) => {
                 let read = client.get_appeared(&key, waited).await?;
                 if read.found.is_none() {
-                    return Err(CommandError::NotThere { waited });
+                    return Err(CommandError::NotAppeared { waited });
                 }
                 read
             }

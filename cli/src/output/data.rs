@@ -94,7 +94,7 @@ impl Data {
         }
     }
 
-    pub(super) fn talk(&self) -> Option<String> {
+    pub(super) fn remarks(&self) -> Option<String> {
         match self {
             Self::Transacted(done) if !done.answer.succeeded => {
                 Some("a condition did not hold: what `else` says was carried out".to_owned())
@@ -110,7 +110,7 @@ impl Data {
             Self::Commanded(done) if done.result == Word::Nil => {
                 Some("the answer is nothing: no such key, or it was not to be changed".to_owned())
             }
-            Self::Imported(_, left) => left.talk(),
+            Self::Imported(_, left) => left.remarks(),
             Self::Counted { .. }
             | Self::Transacted(_)
             | Self::Commanded(_)
@@ -379,8 +379,8 @@ fn write_list(
 const NAMES_MAX: usize = 1_000;
 /// How much is kept of a name that no key can have here.
 const LONG_NAME_BYTES: usize = 64;
-/// Maximum names that are said of them.
-const NAMES_SAID: usize = 10;
+/// Maximum names that are printed.
+const NAMES_SHOWN: usize = 10;
 /// Maximum reasons. What is beyond counts for the last one.
 const REASONS_MAX: usize = 30;
 
@@ -435,12 +435,12 @@ impl SkippedKeys {
     }
 
     /// Says what was left out, a line for each reason.
-    pub(crate) fn talk(&self) -> Option<String> {
+    pub(crate) fn remarks(&self) -> Option<String> {
         let said = |Reason { why, keys, names }: &Reason| {
             let noun = if *keys == 1 { "key" } else { "keys" };
-            let said = names[..names.len().min(NAMES_SAID)].join(", ");
+            let said = names[..names.len().min(NAMES_SHOWN)].join(", ");
             let colon = if said.is_empty() { "" } else { ": " };
-            let more = match keys - names.len().min(NAMES_SAID) as u64 {
+            let more = match keys - names.len().min(NAMES_SHOWN) as u64 {
                 more if 0 < more && !said.is_empty() => format!(" and {more} more"),
                 _ => String::new(),
             };
@@ -458,14 +458,14 @@ mod tests {
     #[test]
     fn what_is_left_out_is_counted_and_named_in_bounds() {
         let mut left = SkippedKeys::default();
-        assert_eq!((left.is_empty(), left.talk()), (true, None));
+        assert_eq!((left.is_empty(), left.remarks()), (true, None));
         left.add("of type hash", b"a\x1b\xff");
         left.add_unnamed("of database 3", 2);
         for i in 0..2_000 {
             left.add("of type list", format!("l{i}").as_bytes());
         }
         left.add("with a long name", &[b'k'; 1 << 20]);
-        let said = left.talk().expect("something is left out");
+        let said = left.remarks().expect("something is left out");
         let lines: Vec<_> = said.lines().collect();
         assert_eq!(lines[0], r"left out 1 key of type hash: a\x1b\xff");
         assert_eq!(lines[1], "left out 2 keys of database 3");

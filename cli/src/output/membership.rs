@@ -47,7 +47,7 @@ impl Membership {
         }
     }
 
-    pub(super) fn talk(&self) -> Option<String> {
+    pub(super) fn remarks(&self) -> Option<String> {
         match self {
             Self::Already(already) => {
                 let mut lines = already.operation.as_ref().map(warnings).unwrap_or_default();

@@ -147,7 +147,7 @@ impl Output {
     }
 
     /// Returns the message for standard error.
-    pub fn talk(&self) -> Option<String> {
+    pub fn remarks(&self) -> Option<String> {
         match self {
             Self::Read { key, read, .. } if read.found.is_none() => {
                 Some(format!("there is no key {}", visible::line(key)))
@@ -174,10 +174,10 @@ impl Output {
             Self::Cache(CacheReport { silent, .. }) | Self::TopKeys(TopReport { silent, .. }) => {
                 cache::missing(silent)
             }
-            Self::Data(data) => data.talk(),
-Self::Access(access) => access.talk(),
-            Self::Stopped(stopped) => stopped.talk(),
-            Self::Membership(membership) => membership.talk(),
+            Self::Data(data) => data.remarks(),
+Self::Access(access) => access.remarks(),
+            Self::Stopped(stopped) => stopped.remarks(),
+            Self::Membership(membership) => membership.remarks(),
             Self::Read { .. }
             | Self::Eviction(_) | Self::Namespaces(_)
             | Self::Stored { .. }

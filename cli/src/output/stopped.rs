@@ -67,7 +67,7 @@ impl Stopped {
     }
 
     /// Reports how complete the export is, plus the summary if the lines went to standard output.
-    pub(super) fn talk(&self) -> Option<String> {
+    pub(super) fn remarks(&self) -> Option<String> {
         let mut said = Vec::new();
         if self.file.is_none() {
             let style = Style { terminal: false, colour: false, unicode: false, width: None };

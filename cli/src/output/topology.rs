@@ -16,7 +16,7 @@ use super::tables;
 use crate::api::cluster::Role;
 use crate::command::cluster::report::{Node, Report, Shard};
 
-/// The width by default how wide it is.
+/// The width if the terminal does not report one.
 const WIDTH_DEFAULT: usize = 80;
 /// The width of the column with the age of each node's report.
 const AGE_WIDTH: usize = 12;

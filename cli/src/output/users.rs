@@ -21,7 +21,7 @@ pub enum Access {
 
 impl Access {
     /// Returns the message for standard error.
-    pub(super) fn talk(&self) -> Option<String> {
+    pub(super) fn remarks(&self) -> Option<String> {
         let said = match self {
             Self::Users(view) | Self::Roles(view) if !view.login_required => {
                 "warning: the nodes have no --token-file, so who does not log in may do everything"

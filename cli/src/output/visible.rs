@@ -27,7 +27,7 @@ fn escape(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool) -> String {
         let mut letters = chunk.valid().chars().peekable();
         while let Some(c) = letters.next() {
             match c {
-                _ if !is_obeyed(c) || keeps(c, letters.peek().copied()) => {
+                _ if !is_terminal_control(c) || keeps(c, letters.peek().copied()) => {
                     escaped(format_args!("{c}"))
                 }
                 '\n' | '\r' | '\t' => escaped(format_args!("{}", c.escape_default())),
@@ -41,7 +41,7 @@ fn escape(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool) -> String {
 }
 
 /// Whether a terminal would interpret it: control characters and bidirectional overrides.
-fn is_obeyed(c: char) -> bool {
+fn is_terminal_control(c: char) -> bool {
     let is_turn = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     c.is_control() || is_turn || matches!(c, '\u{2028}' | '\u{2029}')
 }

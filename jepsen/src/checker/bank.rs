@@ -124,7 +124,7 @@ fn banks(history: &History) -> BTreeMap<KeyId, Bank<'_>> {
             _ => continue,
         }
         let is_told = operation.answer().is_none() || operation.function == Function::Balances;
-        if let Some((end, answer)) = operation.told().filter(|_| is_told) {
+        if let Some((end, answer)) = operation.response().filter(|_| is_told) {
             let seen = answer.accounts.as_slice();
             let latest = seen.iter().map(|it| it.revision).max().unwrap_or_default();
             let upto = answer.applied.unwrap_or_default().max(latest);
@@ -251,7 +251,8 @@ impl Bank<'_> {
     fn check_transfers(&mut self) {
         let mut wrong = None;
         for (by, transfer) in &self.transfers {
-            if let Some((_, told)) = transfer.operation.told().filter(|_| transfer.is_refused()) {
+            if let Some((_, told)) = transfer.operation.response().filter(|_| transfer.is_refused())
+            {
                 let is_so = |counts_on: &Account| {
                     let now = told.accounts.iter().find(|it| it.account == counts_on.account);
                     now.map_or(0, |it| it.revision) == counts_on.revision

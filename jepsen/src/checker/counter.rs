@@ -25,7 +25,7 @@ use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
 #[derive(Debug, Default)]
 pub(super) struct Counter {
     /// Increments, then reads, by the sum that they returned.
-    pub(super) told: Vec<(u64, bool, usize)>,
+    pub(super) by_sum: Vec<(u64, bool, usize)>,
     /// Increments with an unknown outcome.
     pub(super) unknown: Vec<usize>,
 }
@@ -44,7 +44,7 @@ pub fn counter(history: &History) -> Option<Finding> {
         match &operation.outcome {
             Outcome::Ok(_, answer) => {
                 let sum = if let Value::One(sum) = answer.value { sum } else { 0 };
-                counter.told.push((sum, is_read, place));
+                counter.by_sum.push((sum, is_read, place));
             }
             Outcome::Open(..) if !is_read => counter.unknown.push(place),
             Outcome::Open(..) | Outcome::Fail(..) => {}
@@ -52,8 +52,8 @@ pub fn counter(history: &History) -> Option<Finding> {
     }
     let (mut verdict, mut sum, mut unknown) = (Verdict::Valid, 0, 0);
     for counter in counters.values_mut() {
-        counter.told.sort_unstable();
-        sum += counter.told.last().map_or(0, |last| last.0);
+        counter.by_sum.sort_unstable();
+        sum += counter.by_sum.last().map_or(0, |last| last.0);
         unknown += counter.unknown.len();
         if let Err((why, places)) = counter.check(&history.operations) {
             let found = CounterExample::of(history, why, places);
@@ -71,27 +71,30 @@ impl Counter {
         let mut unknown = self.unknown.iter();
         // The sum so far, and which operation so far began last.
         let (mut sum, mut latest) = (0, None::<usize>);
-        for &(told, is_read, place) in &self.told {
+        for &(by_sum, is_read, place) in &self.by_sum {
             // Its own increment is the last one before the sum that it returned.
-            let missing = told.saturating_sub(sum + u64::from(!is_read));
+            let missing = by_sum.saturating_sub(sum + u64::from(!is_read));
             let began_last = |one: &usize| operations[*one].call.index;
             for _ in 0..missing {
                 let Some(&other) = unknown.next() else {
                     let why =
-                        format!("it was told {told}, where {sum} increments can have been made");
+                        format!("it was told {by_sum}, where {sum} increments can have been made");
                     return Err((why, latest.into_iter().chain([place]).collect()));
                 };
                 latest = latest.into_iter().chain([other]).max_by_key(began_last);
                 sum += 1;
             }
-            if !is_read && told <= sum {
-                return Err((format!("two increments were told {told}"), self.increments_to(told)));
+            if !is_read && by_sum <= sum {
+                return Err((
+                    format!("two increments were told {by_sum}"),
+                    self.increments_to(by_sum),
+                ));
             }
-            sum = told;
+            sum = by_sum;
             if let Some(later) = latest.filter(|it| operations[place].end_index() < began_last(it))
             {
                 let why = format!(
-                    "it was told {told}, and one that began after it had ended was told no more"
+                    "it was told {by_sum}, and one that began after it had ended was told no more"
                 );
                 return Err((why, vec![later, place]));
             }
@@ -101,7 +104,7 @@ impl Counter {
     }
 
     fn increments_to(&self, sum: u64) -> Vec<usize> {
-        let told = self.told.iter().filter(|(told, is_read, _)| *told == sum && !is_read);
-        told.map(|(.., place)| *place).collect()
+        let by_sum = self.by_sum.iter().filter(|(by_sum, is_read, _)| *by_sum == sum && !is_read);
+        by_sum.map(|(.., place)| *place).collect()
     }
 }

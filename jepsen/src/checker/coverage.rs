@@ -155,7 +155,7 @@ pub fn coverage(history: &History, minima: &Minima) -> Finding {
         history.operations.len(),
         counts.shards.len(),
         faults.len(),
-        changes.told()
+        changes.summary()
     );
     Finding { checker: "coverage", verdict, grounds }
 }
@@ -265,7 +265,7 @@ impl<'a> Changes<'a> {
     }
 
     /// Returns their summary, if there are any.
-    fn told(&self) -> String {
+    fn summary(&self) -> String {
         let made: Vec<_> =
             self.made.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let all: u64 = self.made.values().sum();

@@ -119,8 +119,9 @@ pub fn linearizable(
         let is_first = !matches!(verdict, Verdict::Invalid(_));
         verdict = verdict.and(match decision.answer {
             Order::Yes => {
-                false_claims
-                    .extend(decision.refuted.and_then(|refuted| lie(history, &ops, &refuted)));
+                false_claims.extend(
+                    decision.refuted.and_then(|refuted| false_claim(history, &ops, &refuted)),
+                );
                 Verdict::Valid
             }
             Order::No(shown) if is_first => {
@@ -181,7 +182,7 @@ fn key_of<'a>(history: &'a History, op: &Op) -> &'a str {
 }
 
 /// A key that is linearizable, but not in the order that its responses claim.
-fn lie(history: &History, ops: &[Op], refuted: &WitnessError) -> Option<CounterExample> {
+fn false_claim(history: &History, ops: &[Op], refuted: &WitnessError) -> Option<CounterExample> {
     let why = match refuted {
         WitnessError::Silent(_) => return None,
         WitnessError::Versions(..) => "two answers name different versions of one value",

@@ -98,16 +98,16 @@ impl List {
                     return Err((why, vec![witness, read]));
                 }
             }
-            length.told.push((items.len() as u64, true, read));
+            length.by_sum.push((items.len() as u64, true, read));
             longest = longest.max(items.len() as u64);
         }
         for push in self.pushes.values() {
             match positions.get(push) {
-                Some((position, _)) => length.told.push((*position, false, *push)),
+                Some((position, _)) => length.by_sum.push((*position, false, *push)),
                 None => length.unknown.push(*push),
             }
         }
-        length.told.sort_unstable();
+        length.by_sum.sort_unstable();
         length.unknown.sort_unstable();
         length.check(all).map_err(|(why, places)| (format!("the list's length: {why}"), places))?;
         Ok(positions.values().filter(|(position, _)| longest < *position).count())

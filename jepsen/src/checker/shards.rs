@@ -25,7 +25,7 @@ pub fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Find
     let mut found = false_claims;
     let mut claims = 0_usize;
     for (place, operation) in history.operations.iter().enumerate() {
-        let Some((_, answer)) = operation.told() else { continue };
+        let Some((_, answer)) = operation.response() else { continue };
         let refused = matches!(operation.outcome, Outcome::Fail(..));
         if refused
             && operation.function == Function::Cas
@@ -131,7 +131,7 @@ pub fn monotonic(history: &History) -> Option<Finding> {
     // The beginnings and ends of answered operations, in their order; an operation by its place.
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (place, operation) in history.operations.iter().enumerate() {
-        let Some((end, answer)) = operation.told() else { continue };
+        let Some((end, answer)) = operation.response() else { continue };
         if claims(answer).next().is_some() && promised(operation) != Some(Mode::Stale) {
             events.push((operation.call.index, true, place));
             events.push((end.index, false, place));
@@ -142,7 +142,7 @@ pub fn monotonic(history: &History) -> Option<Finding> {
     let mut floors: BTreeMap<(usize, u32), Highest> = BTreeMap::new();
     let (mut verdict, mut count) = (Verdict::Valid, 0_usize);
     for (_, is_call, place) in events {
-        let Some((_, answer)) = history.operations[place].told() else { continue };
+        let Some((_, answer)) = history.operations[place].response() else { continue };
         count += usize::from(!is_call);
         for Claim { shard, applied, log_time_ms } in claims(answer) {
             let highest = highest.entry(shard).or_default();

@@ -303,7 +303,7 @@ pub enum Search {
 }
 
 /// Choices between two checks of the clock.
-const CHOICES_PER_LOOK: u32 = 1 << 10;
+const CHOICES_PER_CLOCK_CHECK: u32 = 1 << 10;
 
 /// Decides any register, if time and memory suffice: a search for a legal order.
 ///
@@ -332,7 +332,7 @@ pub fn search(ops: &[Op], budget: Budget) -> Search {
             None if budget.memory_bytes < tree.tried_bytes => {
                 return Search::GaveUp("the memory for what was tried ran out");
             }
-            None if choices % CHOICES_PER_LOOK == 0 && budget.time < watch.elapsed() => {
+            None if choices % CHOICES_PER_CLOCK_CHECK == 0 && budget.time < watch.elapsed() => {
                 return Search::GaveUp("the time ran out");
             }
             None => {}
@@ -444,7 +444,7 @@ impl<'a> Tree<'a> {
         let entry = self.entries[self.at];
         if !entry.is_call {
             let Some(choice) = self.choices.pop() else { return Some(Search::Illegal) };
-            self.take_back(choice);
+            self.backtrack(choice);
             self.at = self.entries[self.places[choice.op].0].after;
             return None;
         }
@@ -477,7 +477,7 @@ impl<'a> Tree<'a> {
         true
     }
 
-    fn take_back(&mut self, choice: Choice) {
+    fn backtrack(&mut self, choice: Choice) {
         let (call, end) = self.places[choice.op];
         if end != NONE {
             self.relink(end);

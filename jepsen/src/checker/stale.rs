@@ -32,7 +32,7 @@ struct Done {
     end_ns: u64,
     revision: Option<u64>,
     /// It stored a value without a ttl.
-    for_good: bool,
+    without_ttl: bool,
     /// It removed one.
     deletes: bool,
     place: usize,
@@ -107,16 +107,16 @@ impl Mutations {
                 continue;
             }
             let deletes = operation.function == Function::Delete;
-            let for_good = !deletes && operation.ttl_ms.is_none();
+            let without_ttl = !deletes && operation.ttl_ms.is_none();
             let is_done = !matches!(operation.outcome, Outcome::Fail(..));
-            if is_done && !for_good {
+            if is_done && !without_ttl {
                 let span = (operation.call.index, operation.end_index());
                 all.removals.entry(key).or_default().push(span);
             }
             if let Outcome::Ok(end, answer) = &operation.outcome {
                 let (call, end, end_ns) = (operation.call.index, end.index, end.time_ns);
                 let revision = answer.revision;
-                let one = Done { call, end, end_ns, revision, for_good, deletes, place };
+                let one = Done { call, end, end_ns, revision, without_ttl, deletes, place };
                 done.push((answer.shard, key, one));
             }
         }
@@ -194,8 +194,10 @@ impl Mutations {
         if self.evicts {
             return Absence::Undecided;
         }
-        let for_good = done.iter().filter(|done| done.for_good);
-        let Some(last) = for_good.max_by_key(|done| done.call) else { return Absence::Undecided };
+        let without_ttl = done.iter().filter(|done| done.without_ttl);
+        let Some(last) = without_ttl.max_by_key(|done| done.call) else {
+            return Absence::Undecided;
+        };
         let end = read.end_index();
         let removes = |&(from, until): &(u64, u64)| last.call < until && from < end;
         let removals = self.removals.get(&key);

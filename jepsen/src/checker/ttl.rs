@@ -89,7 +89,7 @@ pub fn ttl(history: &History) -> Option<Finding> {
             absences += 1;
             unchecked += usize::from(matches!(key.absence(history, seen), Absence::Unchecked));
         }
-        let wrong = key.wrong(history).or_else(|| key.told_wrongly(history));
+        let wrong = key.wrong(history).or_else(|| key.check_reported_ttl(history));
         let wrong = wrong.map_or(Verdict::Valid, Verdict::Invalid);
         verdict = verdict.and(wrong);
     }
@@ -145,7 +145,7 @@ impl Key {
     }
 
     /// A response reports an impossible remaining ttl.
-    fn told_wrongly(&self, history: &History) -> Option<CounterExample> {
+    fn check_reported_ttl(&self, history: &History) -> Option<CounterExample> {
         self.left.iter().find_map(|&(left_ms, at, revision, place)| {
             let stored = self.stored.get(&revision)?;
             let why = match (left_ms, stored.deadline_ms) {

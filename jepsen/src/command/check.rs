@@ -41,7 +41,7 @@ impl Check {
     pub(super) fn run(self, globals: &Globals) -> Result<Exit, CommandError> {
         let verdict = check_and_print(&self.dir, globals)?;
         let outcome = outcome(&self.dir)?;
-        run::tell_unexpected(&outcome);
+        run::print_unexpected(&outcome);
         Ok(run::exit(&verdict, &outcome))
     }
 }
@@ -283,7 +283,8 @@ fn line(history: &History, operation: &Operation, at: Moment, kind: &str) -> Str
         operation.process,
         with_key(history, operation.key, value, operation.function == Function::List)
     );
-    let told = operation.told().filter(|_| kind != "invoke").map(|(_, answer)| &answer.accounts);
+    let told =
+        operation.response().filter(|_| kind != "invoke").map(|(_, answer)| &answer.accounts);
     let accounts = told.unwrap_or(&operation.accounts);
     if !accounts.is_empty() && (kind == "invoke" || told.is_some()) {
         let one =

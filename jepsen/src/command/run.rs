@@ -40,7 +40,7 @@ decided, or too little was done or broken to tell, as when a fault that was aske
 with 10 if all is right but a node did not serve again, and with 1 if all is right but a node panicked or ended by itself.";
 
 /// Environment variables passed on to nodes.
-const HANDED_ON: [&str; 2] = [mutants::ENV, mutants::ELECTION_MS_MAX];
+const NODE_VARIABLES: [&str; 2] = [mutants::ENV, mutants::ELECTION_MS_MAX];
 /// Where runs are kept by default.
 const FOLDER: &str = "jepsen-runs";
 
@@ -130,10 +130,10 @@ impl Run {
             say(&format!("seed {}, in {}", options.seed, options.folder.display()));
         }
         let outcome = match endpoints {
-            Some(endpoints) => to_its_end(run::run_existing(&options, endpoints)),
-            None => to_its_end(run::run(&options)),
+            Some(endpoints) => run_interruptibly(run::run_existing(&options, endpoints)),
+            None => run_interruptibly(run::run(&options)),
         }?;
-        tell(&outcome, globals.quiet);
+        print_outcome(&outcome, globals.quiet);
         let verdict = check::check_and_print(&options.folder, globals)?;
         Ok(exit(&verdict, &outcome))
     }
@@ -142,7 +142,7 @@ impl Run {
     fn options(&self, ours: bool, setup: Setup) -> Result<Options, String> {
         let protocol =
             self.protocol.unwrap_or(if ours { self.workload.protocol() } else { Protocol::Http });
-        if let Some(why) = self.workload.unspoken(protocol) {
+        if let Some(why) = self.workload.unsupported(protocol) {
             let with = match protocol {
                 Protocol::Redis => "--protocol redis",
                 Protocol::Http if ours => "--protocol http",
@@ -195,7 +195,7 @@ impl Run {
             shards: self.shards,
             concurrency: self.concurrency.into(),
             time: self.time,
-            environment: handed_on(),
+            environment: node_environment(),
             commit_s: self.commit,
             schedule,
             ..Options::new(setup, self.workload, seed, folder)
@@ -230,7 +230,7 @@ fn fresh_folder(folder: &Path) -> Result<PathBuf, String> {
 }
 
 /// Runs a future to completion, unless a signal interrupts it.
-pub(crate) fn to_its_end<T>(
+pub(crate) fn run_interruptibly<T>(
     work: impl Future<Output = Result<T, RunError>>,
 ) -> Result<T, RunError> {
     // Nodes die with the thread that started them: it must be this one.
@@ -239,14 +239,14 @@ pub(crate) fn to_its_end<T>(
     runtime.block_on(async {
         tokio::select! {
             biased;
-            name = ending() => Err(RunError::Interrupted(name)),
+            name = termination_signal() => Err(RunError::Interrupted(name)),
             done = work => done,
         }
     })
 }
 
 /// Prints the outcome, except for the verdict.
-pub(crate) fn tell(outcome: &Outcome, quiet: bool) {
+pub(crate) fn print_outcome(outcome: &Outcome, quiet: bool) {
     let Outcome { ok, fail, info, .. } = outcome;
     if !quiet {
         say(&format!("{ok} operations ok, {fail} failed, {info} of unknown outcome"));
@@ -266,11 +266,11 @@ pub(crate) fn tell(outcome: &Outcome, quiet: bool) {
             names.join(" and ")
         ));
     }
-    tell_unexpected(outcome);
+    print_unexpected(outcome);
 }
 
 /// Says what nodes did that they should not have done.
-pub(crate) fn tell_unexpected(outcome: &Outcome) {
+pub(crate) fn print_unexpected(outcome: &Outcome) {
     for line in outcome.ended.iter().chain(&outcome.panics) {
         say(&format!("unexpected: {line}"));
     }
@@ -293,13 +293,13 @@ pub(crate) fn exit(verdict: &Verdict, outcome: &Outcome) -> Exit {
 }
 
 /// Returns the variables passed on to nodes: those that reproduce a finding of `jepsen mutants`.
-fn handed_on() -> Vec<(String, String)> {
+fn node_environment() -> Vec<(String, String)> {
     let value = |name: &&str| std::env::var(*name).ok().map(|value| ((*name).to_owned(), value));
-    HANDED_ON.iter().filter_map(value).collect()
+    NODE_VARIABLES.iter().filter_map(value).collect()
 }
 
 /// Waits for a termination signal.
-async fn ending() -> &'static str {
+async fn termination_signal() -> &'static str {
     let listen = |kind| signal(kind).expect("the system lets signals be handled");
     let mut interrupt = listen(SignalKind::interrupt());
     let mut terminate = listen(SignalKind::terminate());

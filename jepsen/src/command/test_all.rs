@@ -14,7 +14,7 @@ use steadfast_cli::output::style::Format;
 
 use crate::checker::coverage::Minima;
 use crate::checker::{Finding, Verdict};
-use crate::command::run::{exit, folder, to_its_end};
+use crate::command::run::{exit, folder, run_interruptibly};
 use crate::command::{CommandError, check, print, say};
 use crate::doctor::Setup;
 use crate::env::Kind;
@@ -159,7 +159,7 @@ impl Common {
     fn attempt(&self, cell: &Cell, ran: &mut Ran) -> Result<(), CommandError> {
         let options = self.options(cell, &ran.cell, ran.attempts)?;
         ran.folder = Some(options.folder.clone());
-        let outcome = match to_its_end(run::run(&options)) {
+        let outcome = match run_interruptibly(run::run(&options)) {
             Ok(outcome) => outcome,
             Err(error @ RunError::Interrupted(_)) => return Err(error.into()),
             Err(error) => {
@@ -305,7 +305,7 @@ impl Profile {
                         each.map(|nemesis| Cell::new(workload, &[*nemesis], 60)).collect();
                     cells.push(Cell::new(workload, &[Kill, Partition, Pause], 60));
                     if workload.protocol() == Protocol::Http
-                        && workload.unspoken(Protocol::Redis).is_none()
+                        && workload.unsupported(Protocol::Redis).is_none()
                     {
                         cells.push(Cell::new(workload, &[Kill, Partition, Pause], 60).over_redis());
                     }
@@ -361,7 +361,7 @@ struct Summary {
 }
 
 /// A cell's exit codes with their names, most severe first.
-const GRAVEST: [(Exit, &str); 5] = [
+const BY_SEVERITY: [(Exit, &str); 5] = [
     (Exit::Violation, "invalid"),
     (Exit::Unexpected, "failed"),
     (Exit::Unhealthy, "failed"),
@@ -381,14 +381,14 @@ impl Summary {
         if nothing_ran || (!lenient && !skipped.is_empty()) {
             exits.push(Exit::Undecided as u8);
         }
-        let gravest = GRAVEST.iter().find(|(exit, _)| exits.contains(&(*exit as u8)));
+        let gravest = BY_SEVERITY.iter().find(|(exit, _)| exits.contains(&(*exit as u8)));
         let (exit, verdict) = gravest.copied().unwrap_or((Exit::Unexpected, "failed"));
         Self { profile, seed, verdict, exit: exit as u8, skipped, cells }
     }
 
     /// Returns the exit code.
     fn exit(&self) -> Exit {
-        let found = GRAVEST.iter().find(|(exit, _)| *exit as u8 == self.exit);
+        let found = BY_SEVERITY.iter().find(|(exit, _)| *exit as u8 == self.exit);
         found.map_or(Exit::Unexpected, |(exit, _)| *exit)
     }
 

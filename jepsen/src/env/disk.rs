@@ -17,7 +17,7 @@ use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use serde::{Deserialize, Serialize};
 
 use crate::env::system::{
-    FSFREEZE, HostChange, Ledger, MKFS, MOUNT, UMOUNT, is_mounted, off_the_runtime, text,
+    FSFREEZE, HostChange, Ledger, MKFS, MOUNT, UMOUNT, is_mounted, run_blocking, text,
 };
 use crate::env::{EnvError, cannot};
 
@@ -97,7 +97,7 @@ impl Disk {
     pub async fn cut(&self) -> Result<Lost, EnvError> {
         let before = self.read().await;
         let at = self.at.clone();
-        off_the_runtime(move || shut_down(&at))
+        run_blocking(move || shut_down(&at))
             .await
             .map_err(|error| cannot(&format!("{} is not shut down", self.at.display()), error))?;
         UMOUNT.run(&[text(&self.at)]).await?;
@@ -107,7 +107,7 @@ impl Disk {
 
     async fn read(&self) -> Contents {
         let at = self.at.clone();
-        off_the_runtime(move || Contents::read(&at)).await
+        run_blocking(move || Contents::read(&at)).await
     }
 
     /// Blocks all writeback, including data that is already buffered.
@@ -125,7 +125,7 @@ impl Disk {
     /// Fills it, and returns with how many bytes.
     pub async fn fill(&self) -> Result<u64, EnvError> {
         let path = self.at.join(BALLAST);
-        let filled = off_the_runtime(move || fill(&path)).await;
+        let filled = run_blocking(move || fill(&path)).await;
         filled.map_err(|error| cannot(&format!("{} cannot be filled", self.at.display()), error))
     }
 

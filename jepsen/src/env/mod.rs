@@ -144,7 +144,7 @@ impl Env {
         let name = format!("sj{:x}", std::process::id());
         let mut ledger = Ledger::begin(Path::new(LEDGERS), &name)
             .map_err(|error| cannot(&format!("{LEDGERS} cannot be written"), error))?;
-        match Self::furnish(plan, &name, &mut ledger).await {
+        match Self::prepare_node(plan, &name, &mut ledger).await {
             Ok((network, disks, nodes)) => Ok(Self { nodes, disks, network, ledger: Some(ledger) }),
             Err(error) => match ledger.undo() {
                 left if left.is_empty() => Err(error),
@@ -153,7 +153,7 @@ impl Env {
         }
     }
 
-    async fn furnish(
+    async fn prepare_node(
         plan: &Plan,
         name: &str,
         ledger: &mut Ledger,
@@ -213,9 +213,9 @@ impl Env {
     }
 
     /// Records a node's machine: proxies identify senders by node id.
-    pub fn know(&self, node: u32, machine: u32) {
+    pub fn set_machine(&self, node: u32, machine: u32) {
         if let Network::Proxies(proxies) = &self.network {
-            proxies.know(node, machine);
+            proxies.set_machine(node, machine);
         }
     }
 

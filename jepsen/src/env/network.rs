@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::env::system::{HostChange, IP, LEDGERS, Ledger, TC, ToolError, off_the_runtime, turn};
+use crate::env::system::{HostChange, IP, LEDGERS, Ledger, TC, ToolError, run_blocking, turn};
 use crate::env::{EnvError, Link, cannot};
 
 /// The benchmarking address range (RFC 2544), which no real network uses.
@@ -49,7 +49,7 @@ impl Bridge {
         ledger: &mut Ledger,
     ) -> Result<Self, EnvError> {
         // Hold the lock until the address below marks this network as taken.
-        let turn = off_the_runtime(|| turn(Path::new(LEDGERS))).await;
+        let turn = run_blocking(|| turn(Path::new(LEDGERS))).await;
         let turn = turn.map_err(|error| cannot(&format!("{LEDGERS} cannot be locked"), error))?;
         let network = free_network().await?;
         let bridge = Self { name: name.to_owned(), network };
@@ -241,7 +241,7 @@ impl Proxies {
     }
 
     /// Knows on which machine a node is.
-    pub(super) fn know(&self, node: u32, machine: u32) {
+    pub(super) fn set_machine(&self, node: u32, machine: u32) {
         self.network.machines.lock().unwrap_or_else(PoisonError::into_inner).insert(node, machine);
     }
 
@@ -397,7 +397,7 @@ mod tests {
         assert_eq!(&five, b"there");
 
         // The node turns out to be on another machine, so a cut of that one is one of this connection.
-        proxies.know(2, 4);
+        proxies.set_machine(2, 4);
         proxies.cut(Link { from: 4, to: 1 });
         near.write_all(b"again").await.expect("it is buffered");
         let waited = tokio::time::timeout(Duration::from_millis(50), far.read_exact(&mut five));

@@ -24,7 +24,7 @@ const START: &str = "--- start";
 /// Two fragments of the log line of a node that exits because it was removed.
 const LEFT: [&str; 2] = ["must not go on", "was taken off the cluster's map"];
 /// Polling interval.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node's configuration.
 #[derive(Clone, Debug)]
@@ -185,18 +185,18 @@ impl Node {
         signal(child, Signal::STOP);
         let process = self.process()?;
         let deadline = Instant::now() + STOP_MAX;
-        while !process.stands() && Instant::now() < deadline {
+        while !process.is_stopped() && Instant::now() < deadline {
             // One that was removed from the cluster ends at any time.
             if self.reap() {
                 return None;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Some(process)
     }
 
     /// Resumes it, if it is paused.
-    pub fn go_on(&mut self) -> bool {
+    pub fn resume(&mut self) -> bool {
         let State::Up { child, paused } = &mut self.state else { return false };
         let was_paused = std::mem::replace(paused, false);
         if was_paused {
@@ -211,7 +211,7 @@ impl Node {
         let Some(ended) = child.try_wait().ok().flatten() else { return false };
         self.state = State::Down;
         let log = fs::read(&self.place.log).unwrap_or_default();
-        if says_it_left(&String::from_utf8_lossy(&log)) {
+        if logged_removal(&String::from_utf8_lossy(&log)) {
             self.left = true;
         } else {
             self.ended.push(ended.to_string());
@@ -220,8 +220,8 @@ impl Node {
     }
 
     /// Asks it to end.
-    pub fn ask_to_end(&mut self) {
-        self.go_on();
+    pub fn terminate(&mut self) {
+        self.resume();
         if let State::Up { child, .. } = &self.state {
             signal(child, Signal::TERM);
         }
@@ -241,7 +241,7 @@ impl Node {
                 self.kill();
                 return false;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -253,7 +253,7 @@ impl Drop for Node {
 }
 
 /// Returns whether a node said, since it was last started, that it was removed from the cluster.
-fn says_it_left(log: &str) -> bool {
+fn logged_removal(log: &str) -> bool {
     let last = log.rsplit(START).next().unwrap_or_default();
     last.lines().any(|line| LEFT.iter().all(|words| line.contains(words)))
 }
@@ -287,7 +287,7 @@ impl Process {
     }
 
     /// Returns whether it is there and not only waiting to be reaped.
-    pub fn lives(self) -> bool {
+    pub fn is_alive(self) -> bool {
         self.state().is_some_and(|state| state != 'Z')
     }
 
@@ -297,14 +297,14 @@ impl Process {
     }
 
     /// Returns whether it is stopped: state T, or t under a tracer.
-    pub fn stands(self) -> bool {
+    pub fn is_stopped(self) -> bool {
         self.state().is_some_and(|state| matches!(state, 'T' | 't'))
     }
 
     /// Sends it a signal, if it is still there.
     pub fn signal(self, signal: Signal) -> bool {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        self.lives() && pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
+        self.is_alive() && pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
     }
 }
 
@@ -349,7 +349,7 @@ mod tests {
         let process = node.process().expect("nobody has waited for it");
         let ended = tokio::time::timeout(STOP_MAX, async {
             while process.state() != Some('Z') {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         ended.await.expect("it has nothing to do");
@@ -361,18 +361,18 @@ mod tests {
     fn a_node_that_left_is_told_from_one_that_fails() {
         let left =
             "ERROR this node must not go on and has stopped: n4 was taken off the cluster's map; x";
-        assert!(says_it_left(&format!("--- start\nINFO it starts\n{left}\n")));
+        assert!(logged_removal(&format!("--- start\nINFO it starts\n{left}\n")));
         // Of another node, or of the one that was here before.
         let other = "INFO a peer is refused: n4 was taken off the cluster's map; x";
-        assert!(!says_it_left(&format!("--- start\n{other}\nERROR panicked\n")));
-        assert!(!says_it_left(&format!("--- start\n{left}\n--- start\nERROR panicked\n")));
+        assert!(!logged_removal(&format!("--- start\n{other}\nERROR panicked\n")));
+        assert!(!logged_removal(&format!("--- start\n{left}\n--- start\nERROR panicked\n")));
     }
 
     #[test]
     fn a_process_is_known_by_its_start() {
         let own = Process::own();
-        assert!(own.lives());
-        assert!(!Process { started: own.started + 1, ..own }.lives());
+        assert!(own.is_alive());
+        assert!(!Process { started: own.started + 1, ..own }.is_alive());
         assert!(!Process { started: own.started + 1, ..own }.signal(Signal::TERM));
     }
 

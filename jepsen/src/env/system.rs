@@ -92,7 +92,7 @@ impl Tool {
     /// Runs it to its end while other tasks go on.
     pub async fn run(self, arguments: &[&str]) -> Result<String, ToolError> {
         let arguments: Vec<_> = arguments.iter().map(|&one| one.to_owned()).collect();
-        off_the_runtime(move || {
+        run_blocking(move || {
             self.run_now(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
         })
         .await
@@ -100,7 +100,7 @@ impl Tool {
 }
 
 /// Does what blocks on another thread.
-pub async fn off_the_runtime<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn run_blocking<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(what).await {
         Ok(done) => done,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -145,7 +145,7 @@ pub const LEDGERS: &str = "/run/steadfast-jepsen";
 
 /// How long cleanup may take: the kernel frees a loop device only after its last user.
 const GONE_MAX: Duration = Duration::from_secs(10);
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The lock file in the ledger folder, held during cleanup and address allocation.
 const LOCK: &str = "lock";
@@ -235,7 +235,7 @@ pub fn heal(folder: &Path) -> (Vec<String>, Vec<String>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
         let abandoned = match read(&path).first() {
-            Some(HostChange::Owner(owner)) => !owner.lives(),
+            Some(HostChange::Owner(owner)) => !owner.is_alive(),
             // Empty: its owner may be about to write the first line.
             _ => false,
         };
@@ -256,7 +256,7 @@ fn read(path: &Path) -> Vec<HostChange> {
 /// Lets the system do its work.
 #[expect(clippy::disallowed_methods, reason = "a run that is over has nothing else to do")]
 fn pause() {
-    std::thread::sleep(LOOK_INTERVAL);
+    std::thread::sleep(POLL_INTERVAL);
 }
 
 fn undo(path: &Path) -> Vec<String> {
@@ -309,7 +309,7 @@ impl HostChange {
         match self {
             Self::Owner(_) => None,
             Self::Process(process) => {
-                process.lives().then(|| format!("process {} lives", process.pid))
+                process.is_alive().then(|| format!("process {} lives", process.pid))
             }
             Self::Namespace(name) => {
                 let there = Path::new("/run/netns").join(name).exists();
@@ -396,7 +396,7 @@ mod tests {
         let (healed, left) = heal(&folder);
         assert_eq!((healed, left), (vec!["died.jsonl".to_owned()], vec![]));
         assert!(alive.path.exists() && !folder.join("died.jsonl").exists());
-        assert!(process.lives(), "another process that has the id now is none of ours");
+        assert!(process.is_alive(), "another process that has the id now is none of ours");
         child.kill().expect("it is a child of ours");
         child.wait().expect("it is a child of ours");
         fs::remove_dir_all(folder).expect("it can be removed");

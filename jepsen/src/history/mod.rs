@@ -452,7 +452,7 @@ mod tests {
         assert_eq!((history.comparisons.len(), history.comparisons[0].answer.shard), (1, Some(2)));
         assert_eq!((swap.counts_on, swap.error(), swap.answer()), (Some(3), Some("412"), None));
         assert_eq!(
-            swap.told().map(|(_, told)| (told.revision, told.applied)),
+            swap.response().map(|(_, told)| (told.revision, told.applied)),
             Some((Some(4), Some(5)))
         );
         assert_eq!(write.answer(), Some(&answer));

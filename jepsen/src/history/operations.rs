@@ -93,7 +93,7 @@ impl Operation {
     }
 
     /// The response and its time, for a success or a failed condition.
-    pub fn told(&self) -> Option<(Moment, &Answer)> {
+    pub fn response(&self) -> Option<(Moment, &Answer)> {
         match &self.outcome {
             Outcome::Ok(moment, answer) | Outcome::Fail(moment, _, Some(answer)) => {
                 Some((*moment, answer))

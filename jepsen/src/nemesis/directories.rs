@@ -20,10 +20,10 @@ use steadfast_cli::client::Client;
 use tokio::time::Instant;
 
 use crate::env::disk::{How, Part, damage};
-use crate::env::system::off_the_runtime;
+use crate::env::system::run_blocking;
 use crate::env::{EnvError, Link};
 use crate::nemesis::driver::Driver;
-use crate::nemesis::inject::{Active, LOOK_INTERVAL};
+use crate::nemesis::inject::{Active, POLL_INTERVAL};
 use crate::nemesis::{Fault, Shape, Target};
 
 /// How long a damaged node may take to serve again or to end.
@@ -63,7 +63,7 @@ impl Driver {
         self.node(id).kill();
         let data = self.node(id).place.data.clone();
         let mut random = StdRng::seed_from_u64(self.count_damages());
-        let done = off_the_runtime(move || damage(&data, part, how, &mut random)).await;
+        let done = run_blocking(move || damage(&data, part, how, &mut random)).await;
         let done =
             done.map_err(|error| EnvError::Other(format!("n{id} cannot be damaged: {error}")))?;
         let bytes = done.as_ref().map_or(0, |done| done.bytes);
@@ -91,7 +91,7 @@ impl Driver {
             if deadline < Instant::now() {
                 break "runs, and does not serve";
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         };
         let said = fs::read(&log).unwrap_or_default();
         let said = said.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default();
@@ -157,7 +157,7 @@ pub(in crate::nemesis) struct Staged {
 }
 
 impl Driver {
-    /// Copies every node's directory, for [`Driver::bring_back`].
+    /// Copies every node's directory, for [`Driver::restore_old_directory`].
     pub fn keep_directories(&self) -> Result<(), EnvError> {
         for node in &self.env.nodes {
             copy(&node.place.data, &beside(&node.place.data, "founded"))
@@ -168,7 +168,10 @@ impl Driver {
 
     /// Starts a node on its directory from bootstrap time. Its peers remember later state and must
     /// reject it.
-    pub(super) async fn bring_back(&mut self, id: u32) -> Result<(Active, Value), EnvError> {
+    pub(super) async fn restore_old_directory(
+        &mut self,
+        id: u32,
+    ) -> Result<(Active, Value), EnvError> {
         self.node(id).kill();
         let data = self.node(id).place.data.clone();
         let (founded, before) = (beside(&data, "founded"), beside(&data, "before"));
@@ -199,7 +202,7 @@ impl Driver {
         self.start(id)?;
         let deadline = Instant::now() + REFUSE_MAX;
         while !self.node(id).reap() && Instant::now() < deadline {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let ended = self.node(id).is_down();
         // It was meant to.

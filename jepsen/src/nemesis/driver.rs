@@ -115,7 +115,7 @@ impl Driver {
             self.end(i).await?;
         }
         for node in &mut self.env.nodes {
-            node.go_on();
+            node.resume();
         }
         self.reap();
         let ids: Vec<_> = self.env.nodes.iter().map(|node| node.place.id).collect();

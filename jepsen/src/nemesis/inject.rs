@@ -26,9 +26,9 @@ use crate::observer::Observer;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for strace to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long nodes may refuse to take a snapshot before that fault is given up.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
 
 /// What undoes a fault.
@@ -86,7 +86,7 @@ impl Driver {
             Nemesis::DiskFreeze => self.freeze(hit[0]).await,
             Nemesis::SyncError => self.fail_syncs(hit[0]).await,
             Nemesis::SlowSync => self.slow_syncs(&hit),
-            Nemesis::OldDirectory => self.bring_back(hit[0]).await,
+            Nemesis::OldDirectory => self.restore_old_directory(hit[0]).await,
             Nemesis::DamagedLog => self.damage_log(hit[0]).await,
             Nemesis::Membership => Ok(self.change_members(hit[0], fault.change)),
             // These choose their targets elsewhere.
@@ -104,7 +104,7 @@ impl Driver {
             }
             Active::Paused(nodes) => {
                 let went_on: Vec<_> =
-                    nodes.into_iter().filter(|&id| self.node(id).go_on()).collect();
+                    nodes.into_iter().filter(|&id| self.node(id).resume()).collect();
                 Ok(json!({ "nodes": went_on }))
             }
             Active::Cut(links, held) => {
@@ -122,8 +122,8 @@ impl Driver {
                 self.disk(id).thaw().await?;
                 Ok(json!({ "nodes": [id] }))
             }
-            Active::Failing(id, child) => self.fail_no_more(id, child),
-            Active::Slowed(children) => Ok(hurry(children)),
+            Active::Failing(id, child) => self.heal_failing_syncs(id, child),
+            Active::Slowed(children) => Ok(heal_slow_syncs(children)),
             Active::Refusing(staged) => self.unstage(staged).await,
             Active::Corrupted(id) => self.restart_corrupted(id).await,
             Active::Changing(change) => self.conclude(change),
@@ -144,7 +144,7 @@ impl Driver {
             killed.extend(self.node(id).process());
         }
         self.kill_at_once(&nodes);
-        let bit = !killed.is_empty() && killed.iter().all(|process| !process.lives());
+        let bit = !killed.is_empty() && killed.iter().all(|process| !process.is_alive());
         let pids: Vec<_> = killed.iter().map(|process| process.pid).collect();
         let evidence = json!({ "nodes": nodes, "pids": pids, "bit": bit });
         (Active::Down(nodes), evidence)
@@ -157,7 +157,7 @@ impl Driver {
         // A traced process dies only as fast as its tracer allows.
         for active in self.active_mut() {
             if let Active::Slowed(tracers) = active {
-                hurry(std::mem::take(tracers));
+                heal_slow_syncs(std::mem::take(tracers));
             }
         }
         for mut child in dying {
@@ -214,7 +214,7 @@ impl Driver {
     async fn snapshot(&self) -> Value {
         let began = Instant::now();
         let mut taken = self.take_snapshots().await;
-        while taken.is_empty() && began.elapsed() < SNAPSHOT_PATIENCE {
+        while taken.is_empty() && began.elapsed() < SNAPSHOT_TIMEOUT {
             tokio::time::sleep(SNAPSHOT_RETRY).await;
             taken = self.take_snapshots().await;
         }
@@ -259,8 +259,8 @@ impl Driver {
         let child = self.hold(fail_syncs(process.pid)?)?;
         // The node notices when it next syncs; clients see to that.
         let deadline = Instant::now() + ATTACH_MAX;
-        while process.lives() && Instant::now() < deadline {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+        while process.is_alive() && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok((Active::Failing(id, child), json!({ "nodes": [id], "pid": process.pid })))
     }
@@ -286,7 +286,7 @@ impl Driver {
     }
 
     /// Lets syncs succeed again, and starts the node, which must have ended.
-    fn fail_no_more(&mut self, id: u32, mut child: Child) -> Result<Value, EnvError> {
+    fn heal_failing_syncs(&mut self, id: u32, mut child: Child) -> Result<Value, EnvError> {
         // Both fail only if it has ended, as it does with the node.
         drop(child.kill());
         drop(child.wait());
@@ -300,7 +300,7 @@ impl Driver {
 }
 
 /// Stops delaying syncs.
-fn hurry(children: Vec<Child>) -> Value {
+fn heal_slow_syncs(children: Vec<Child>) -> Value {
     for mut child in children {
         // Both fail only if it has ended, as it does with its node.
         drop(child.kill());

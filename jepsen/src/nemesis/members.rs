@@ -95,7 +95,7 @@ impl Driver {
         let reason = format!("jepsen {}", self.count_damages());
         let operator = Operator { machines: self.machines.clone(), wish, reason };
         let mut asking = JoinSet::new();
-        asking.spawn(operator.carry_out());
+        asking.spawn(operator.execute());
         (Active::Changing(Change { asking, came: None, dead }), evidence)
     }
 
@@ -131,7 +131,7 @@ impl Driver {
                 (seen, since) = (Some(now), Instant::now());
             } else if REST <= since.elapsed()
                 && !self.is_changing()
-                && self.observer.is_whole(0).await
+                && self.observer.is_healthy(0).await
             {
                 break;
             }
@@ -151,7 +151,7 @@ impl Driver {
     pub(in crate::nemesis) async fn tend(&mut self) -> Result<(), EnvError> {
         self.reap();
         for (machine, target) in (1..).zip(&self.machines) {
-            target.node().into_iter().for_each(|node| self.env.know(node, machine));
+            target.node().into_iter().for_each(|node| self.env.set_machine(node, machine));
         }
         let left = self.env.nodes.iter().filter(|node| node.left).map(|node| node.place.id);
         left.collect::<Vec<_>>().into_iter().try_for_each(|id| self.start(id))?;
@@ -190,19 +190,19 @@ struct Operator {
 
 impl Operator {
     /// Returns the result of it.
-    async fn carry_out(mut self) -> Value {
-        let came = self.see_through(ASK_MAX).await;
+    async fn execute(mut self) -> Value {
+        let came = self.start_and_wait(ASK_MAX).await;
         if let Wish::Drain { node } = self.wish
             && came["operation"].is_u64()
         {
             (self.wish, self.reason) = (Wish::Undrain { node }, format!("{}, back", self.reason));
-            self.see_through(REST_MAX).await;
+            self.start_and_wait(REST_MAX).await;
         }
         came
     }
 
     /// Retries until the change starts or time runs out, then waits for it to finish.
-    async fn see_through(&self, ask_max: Duration) -> Value {
+    async fn start_and_wait(&self, ask_max: Duration) -> Value {
         let began = Instant::now();
         let mut turns = (0..self.machines.len()).cycle();
         let mut refused = "no node could be asked".to_owned();
@@ -218,7 +218,7 @@ impl Operator {
                     Some((operation, after)) => {
                         let seen = client.operation(operation.id).await.ok();
                         if let Some(ended) = seen.filter(|seen| seen.state != State::Running) {
-                            return came_of(&ended, *after);
+                            return change_record(&ended, *after);
                         }
                     }
                 }
@@ -252,7 +252,7 @@ impl Operator {
 }
 
 /// Returns what an operation that has ended shows, which began so long after it was first asked for.
-fn came_of(operation: &Operation, after: Duration) -> Value {
+fn change_record(operation: &Operation, after: Duration) -> Value {
     let Operation { id, kind, node, changes_made, state, failed, .. } = operation;
     let mut came = match (changes_made, failed) {
         (0, Some(why)) => nothing(why),
@@ -289,13 +289,13 @@ mod tests {
             });
             serde_json::from_value(json).expect("an operation")
         };
-        let came_of = |operation: &Operation| came_of(operation, Duration::ZERO);
-        let came = came_of(&operation("add", 3, None));
+        let record = |operation: &Operation| change_record(operation, Duration::ZERO);
+        let came = record(&operation("add", 3, None));
         assert_eq!((&came["bit"], &came["changes_made"]), (&json!(true), &json!(3)));
-        assert_eq!(came_of(&operation("add", 1, Some("x")))["bit"], true, "taken back half way");
-        assert_eq!(came_of(&operation("drain", 0, None))["bit"], true, "it moves leaders alone");
+        assert_eq!(record(&operation("add", 1, Some("x")))["bit"], true, "taken back half way");
+        assert_eq!(record(&operation("drain", 0, None))["bit"], true, "it moves leaders alone");
         for (made, failed, why) in [(0, Some("x"), "x"), (0, None, "there was nothing to move")] {
-            let came = came_of(&operation("remove", made, failed));
+            let came = record(&operation("remove", made, failed));
             assert_eq!((&came["bit"], &came["void"]), (&Value::Null, &json!(why)));
         }
     }

@@ -143,7 +143,7 @@ impl Nemesis {
 
     /// Returns whether the other may start during this one. Faults that could mask each other would
     /// leave no evidence.
-    fn goes_with(self, other: Self) -> bool {
+    fn may_overlap(self, other: Self) -> bool {
         let lasting = matches!(self, Self::Kill | Self::Pause | Self::Partition);
         lasting && matches!(other, Self::Kill | Self::Pause) && self != other
     }
@@ -313,7 +313,7 @@ impl Schedule {
             let lasts_ms = random.random_range(name.traits().lasts_ms);
             let overlaps = random.random_bool(OVERLAP_PROBABILITY);
             let begins_ms = match &steps[..] {
-                [before @ .., last] if overlaps && last.fault.name.goes_with(name) => {
+                [before @ .., last] if overlaps && last.fault.name.may_overlap(name) => {
                     let amid_ms = last.at_ms + last.lasts_ms / 2;
                     // Not where the one before it lasts, too.
                     let alone = before.iter().all(|step| step.at_ms + step.lasts_ms < amid_ms);

@@ -112,7 +112,7 @@ impl Workload {
     }
 
     /// Returns why the workload does not support this protocol, if so.
-    pub fn unspoken(self, protocol: Protocol) -> Option<&'static str> {
+    pub fn unsupported(self, protocol: Protocol) -> Option<&'static str> {
         if protocol == Protocol::Http && self.protocol() == Protocol::Redis {
             return Some("its clients speak only the Redis protocol");
         }
@@ -373,7 +373,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Returns this many keys of this many shards, each for this many operations.
+    /// Creates the active keys for these shards, with their lifetime in operations.
     fn new(shards: u32, count: u32, operations: u64) -> Self {
         let count = u64::from(count.max(1));
         let active = (0..count).map(|number| (number, 0)).collect();

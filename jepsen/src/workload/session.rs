@@ -17,7 +17,7 @@ const TIMEOUTS_MS: [u64; 4] = [200, 300, 400, 500];
 /// How long a client waits before it asks again where it was turned away.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);
 /// One in this many requests for a non-member is really sent: it must serve nothing.
-const STRANGER_ONE_OF: u32 = 50;
+const NON_MEMBER_ONE_OF: u32 = 50;
 /// Keys whose leader a client remembers.
 const LEADERS_MAX: usize = 1000;
 
@@ -223,7 +223,7 @@ impl Session {
     /// requests test little.
     fn mostly_member(&mut self, machine: usize) -> usize {
         if self.shared.machines[machine].node().is_some()
-            || self.random.random_range(0..STRANGER_ONE_OF) == 0
+            || self.random.random_range(0..NON_MEMBER_ONE_OF) == 0
         {
             return machine;
         }

@@ -83,7 +83,7 @@ struct Export {
     /// How old the first page was at most, if it was stale.
     staleness_ms: Option<u64>,
     /// A collection that is being read.
-    open: Option<Large>,
+    open: Option<LargeCollection>,
     ended: bool,
 }
 
@@ -144,7 +144,7 @@ fn parse(uri: &Uri, headers: &HeaderMap, cluster: ClusterId) -> Result<Parameter
     let query = Query::parse(uri, &KNOWN)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     let consistency = kv::consistency(&query)?;
-    list::proxy_alone(headers)?;
+    list::require_forwarding(headers)?;
     let prefix = list::bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
     let (keys, from) = match query.get(Name::Cursor) {
         None => (0, Bytes::new()),
@@ -215,7 +215,7 @@ impl Export {
                     });
                 }
                 None => {
-                    self.open = Some(Large::new(&listed, line));
+                    self.open = Some(LargeCollection::new(&listed, line));
                     return Ok(out.into());
                 }
             }
@@ -229,7 +229,7 @@ impl Export {
     }
 
     /// Returns lines of a collection too large for a page.
-    async fn part(&mut self, mut large: Large) -> Result<Bytes, Cut> {
+    async fn part(&mut self, mut large: LargeCollection) -> Result<Bytes, Cut> {
         let (consistency, deadline) = (self.asked.consistency, Instant::now() + self.asked.timeout);
         let (line, then) = large.next(&self.node, consistency, deadline).await?;
         let mut out = Vec::new();
@@ -238,10 +238,10 @@ impl Export {
             line.push_to(&mut out);
         }
         match then {
-            Then::GoOn => self.open = Some(large),
-            Then::LookAgain => self.asked.from = large.key,
+            NextStep::Continue => self.open = Some(large),
+            NextStep::Reread => self.asked.from = large.key,
             // The keys after it have not been read yet.
-            Then::End => return Ok(self.close(Some(large.key), out)),
+            NextStep::End => return Ok(self.close(Some(large.key), out)),
         }
         Ok(out.into())
     }
@@ -281,11 +281,11 @@ fn line(listed: &Listed, now_ms: u64) -> Line {
 /// Maximum items per read; fewer if they are large.
 const ITEMS_AT_ONCE: &str = "4096";
 /// Maximum attempts to export a changing list.
-const BEGINNINGS_MAX: u32 = 5;
+const LIST_ATTEMPTS_MAX: u32 = 5;
 
 /// A collection that is being read.
 #[derive(Debug)]
-struct Large {
+struct LargeCollection {
     key: Bytes,
     kind: Kind,
     revision: Revision,
@@ -298,13 +298,13 @@ struct Large {
 
 /// What is to be done after a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Then {
+enum NextStep {
     /// There are more items.
-    GoOn,
+    Continue,
     /// These were the last.
     End,
     /// The key was deleted or changed its type.
-    LookAgain,
+    Reread,
 }
 
 /// Why an export ends early.
@@ -318,7 +318,7 @@ enum Cut {
     Moving(Bytes),
 }
 
-impl Large {
+impl LargeCollection {
     /// Starts from the page's entry for the key.
     fn new(listed: &Listed, line: Line) -> Self {
         let first = Line { kind: Some(listed.kind.name().to_owned()), ..line };
@@ -332,12 +332,12 @@ impl Large {
         node: &Node,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<(Option<Line>, Then), Cut> {
+    ) -> Result<(Option<Line>, NextStep), Cut> {
         let words = vec![self.key.clone(), self.place.to_string().into(), ITEMS_AT_ONCE.into()];
         let call = node.parse(b"ITEMS", words).expect("these words are its own");
         let answer = node.run(&mut vec![call], consistency, deadline).await?;
         let output = answer.outputs.into_iter().flatten().next();
-        let Some(Output::List(parts)) = output else { return Ok((None, Then::LookAgain)) };
+        let Some(Output::List(parts)) = output else { return Ok((None, NextStep::Reread)) };
         let [
             Output::Status(kind),
             Output::Integer(revision),
@@ -349,16 +349,16 @@ impl Large {
             unreachable!("ITEMS answers with four parts at least")
         };
         if kind != self.kind.name() {
-            return Ok((None, Then::LookAgain));
+            return Ok((None, NextStep::Reread));
         }
         let revision = Revision(revision.cast_unsigned());
         if self.kind == Kind::List && revision != self.revision {
             self.revision = revision;
             if self.place != 0 {
                 (self.place, self.beginnings) = (0, self.beginnings + 1);
-                let is_last = BEGINNINGS_MAX < self.beginnings;
+                let is_last = LIST_ATTEMPTS_MAX < self.beginnings;
                 let moving = || Cut::Moving(self.key.clone());
-                return if is_last { Err(moving()) } else { Ok((None, Then::GoOn)) };
+                return if is_last { Err(moving()) } else { Ok((None, NextStep::Continue)) };
             }
         }
         let ends = ends.first().map(|ends| {
@@ -373,7 +373,7 @@ impl Large {
         let items = Some(items.iter().map(word).collect());
         let line = Line { items, fields_expire_at_ms: ends, ..line };
         self.place = *next;
-        Ok((Some(line), if *next == 0 { Then::End } else { Then::GoOn }))
+        Ok((Some(line), if *next == 0 { NextStep::End } else { NextStep::Continue }))
     }
 }
 

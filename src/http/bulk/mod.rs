@@ -18,7 +18,7 @@ use axum::http::HeaderName;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::header;
 
-use super::connection::Asker;
+use super::connection::Caller;
 use super::routes::Handled;
 use super::{App, problem};
 
@@ -28,12 +28,12 @@ mod import;
 const IMPORT_LINES: HeaderName = HeaderName::from_static(header::IMPORT_LINES);
 
 /// Answers a request for an export.
-pub(super) fn export<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn export<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(export::export(&app.node, app.draining.clone(), &app.capacity, request))
 }
 
 /// Answers an import.
-pub(super) fn import<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn import<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         let imported = import::import(&app.node, app.draining.clone(), request).await;
         Ok(imported.unwrap_or_else(|stopped| {

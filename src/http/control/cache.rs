@@ -15,8 +15,8 @@ use steadfast_raft::node::cache::Rank;
 use steadfast_raft::shard::namespaces::NamespaceCounts;
 
 use super::{json, setting};
-use crate::http::connection::Asker;
-use crate::http::problem::{Wanted, refused, request_error};
+use crate::http::connection::Caller;
+use crate::http::problem::{RequestKind, refused, request_error};
 use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, auth};
@@ -50,7 +50,7 @@ pub(in crate::http) fn show(app: &App) -> Handled {
 /// Returns the largest or most used keys.
 pub(in crate::http) fn keys<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
@@ -95,14 +95,14 @@ pub(in crate::http) fn show_eviction(app: &App) -> Handled {
 /// Changes the policy.
 pub(in crate::http) fn set_eviction<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         let (asked, deadline): (Eviction, _) = setting::read(app, request, EXAMPLE).await?;
         let policy = parse_policy(&asked.policy)?;
         let set = app.node.set_eviction(policy, deadline).await;
-        set.map_err(|error| request_error(&error, Wanted::Write, &app.node.status()))?;
+        set.map_err(|error| request_error(&error, RequestKind::Write, &app.node.status()))?;
         Ok(auth::audited(policy_response(policy), policy.to_string()))
     })
 }

@@ -31,7 +31,7 @@ use steadfast_raft::types::{Epoch, NodeId, OperationId};
 use tokio::time::Instant;
 
 use super::{init, json, no_parameters, no_such_node};
-use crate::http::connection::Asker;
+use crate::http::connection::Caller;
 use crate::http::list::{bad_parameter, flag};
 use crate::http::problem::{extended, no_cluster, refused, unavailable, unfinished};
 use crate::http::query::{Name, Query};
@@ -60,60 +60,60 @@ struct ChangeOptions {
 /// Adds a node, optionally replacing another.
 pub(in crate::http) fn join<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(take_in(app, asker, request))
+    Box::pin(add_node(app, caller, request))
 }
 
 /// Removes a node.
 pub(in crate::http) fn remove<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(change(app, asker, request, |node| ChangeRequest::Remove { node }))
+    Box::pin(change(app, caller, request, |node| ChangeRequest::Remove { node }))
 }
 
 /// Drains a node of leadership.
 pub(in crate::http) fn drain<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(change(app, asker, request, |node| ChangeRequest::Drain { node }))
+    Box::pin(change(app, caller, request, |node| ChangeRequest::Drain { node }))
 }
 
 /// Undrains a node.
 pub(in crate::http) fn undrain<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(change(app, asker, request, |node| ChangeRequest::Undrain { node }))
+    Box::pin(change(app, caller, request, |node| ChangeRequest::Undrain { node }))
 }
 
 /// Pauses rebalancing.
 pub(in crate::http) fn pause<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(change_all(app, asker, request, ChangeRequest::Pause))
+    Box::pin(change_all(app, caller, request, ChangeRequest::Pause))
 }
 
 /// Resumes rebalancing.
 pub(in crate::http) fn resume<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(change_all(app, asker, request, ChangeRequest::Resume))
+    Box::pin(change_all(app, caller, request, ChangeRequest::Resume))
 }
 
 /// Lists recent operations.
 pub(in crate::http) fn operations(app: &App) -> Handled {
-    member(&app.node)?;
+    require_member(&app.node)?;
     let operations = app.node.operations().iter().map(of_operation).collect();
     Ok(json(StatusCode::OK, &Operations { operations }))
 }
@@ -121,12 +121,12 @@ pub(in crate::http) fn operations(app: &App) -> Handled {
 /// Shows how far an operation has come.
 pub(in crate::http) fn operation<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         no_parameters(request.uri())?;
-        member(&app.node)?;
+        require_member(&app.node)?;
         let id = request.uri().path().rsplit('/').next().unwrap_or_default();
         let known = number(id).and_then(|id| app.node.progress(OperationId(id)));
         let known = known.ok_or_else(|| no_such_operation(id))?;
@@ -135,45 +135,45 @@ pub(in crate::http) fn operation<'a>(
 }
 
 /// Fails on a node outside any cluster, so that the client tries the next one.
-fn member(node: &Node) -> Result<(), Box<Problem>> {
+fn require_member(node: &Node) -> Result<(), Box<Problem>> {
     node.status().member.map(drop).ok_or_else(no_cluster)
 }
 
-async fn take_in(app: &App, asker: &Asker, request: Request) -> Handled {
+async fn add_node(app: &App, caller: &Caller, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
     body::check_json(&head.headers, JOIN_EXAMPLE)?;
-    let options = ChangeOptions::parse(&head.uri, asker.client.address, started)?;
+    let options = ChangeOptions::parse(&head.uri, caller.client.address, started)?;
     body::check_length(&head.headers, BODY_BYTES_MAX)?;
     let body = body::read(body, BODY_BYTES_MAX, options.deadline).await?;
-    let answer = carry_out(&app.node, &parse_join(&body)?, &options).await?;
+    let answer = plan_or_start(&app.node, &parse_join(&body)?, &options).await?;
     Ok(auth::audited(answer, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Applies a change to the node named in the path.
 async fn change(
     app: &App,
-    asker: &Asker,
+    caller: &Caller,
     request: Request,
     asked: fn(NodeId) -> ChangeRequest,
 ) -> Handled {
     auth::check_origin(request.headers())?;
     let named = node_in(request.uri().path())?;
-    change_all(app, asker, request, asked(named)).await
+    change_all(app, caller, request, asked(named)).await
 }
 
 /// Applies a cluster-wide change, which has no body.
-async fn change_all(app: &App, asker: &Asker, request: Request, asked: ChangeRequest) -> Handled {
+async fn change_all(app: &App, caller: &Caller, request: Request, asked: ChangeRequest) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
-    let options = ChangeOptions::parse(&head.uri, asker.client.address, started)?;
+    let options = ChangeOptions::parse(&head.uri, caller.client.address, started)?;
     body::read_nothing(&head.headers, body, EMPTY_EXAMPLE, options.deadline).await?;
-    carry_out(&app.node, &asked, &options).await
+    plan_or_start(&app.node, &asked, &options).await
 }
 
-async fn carry_out(node: &Node, asked: &ChangeRequest, options: &ChangeOptions) -> Handled {
+async fn plan_or_start(node: &Node, asked: &ChangeRequest, options: &ChangeOptions) -> Handled {
     let begun = if options.dry_run {
         let plan = node.plan(asked, options.planned, options.deadline).await;
         plan.map(|plan| json(StatusCode::OK, &of_plan(&plan, asked)))
@@ -278,7 +278,7 @@ fn of_plan(plan: &plan::Plan, asked: &ChangeRequest) -> Plan {
         blocked: plan.blocked.iter().map(of_blocked).collect(),
         warnings: plan.warnings.clone(),
         already: None,
-        hint: refused.then(|| way_out(plan, asked)),
+        hint: refused.then(|| alternative(plan, asked)),
     }
 }
 
@@ -379,7 +379,7 @@ fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
         }
         ChangeError::Unsafe(plan) => {
             let title = "The cluster refuses what would not be safe";
-            refused(409, code::UNSAFE_CHANGE, title, detail, way_out(plan, asked))
+            refused(409, code::UNSAFE_CHANGE, title, detail, alternative(plan, asked))
         }
         ChangeError::Outdated { .. } => refused(
             412,
@@ -419,7 +419,7 @@ fn peer_port(named: &Address, asked: &ChangeRequest) -> String {
 }
 
 /// Suggests an alternative to a rejected change.
-fn way_out(plan: &plan::Plan, asked: &ChangeRequest) -> String {
+fn alternative(plan: &plan::Plan, asked: &ChangeRequest) -> String {
     if !plan.blocked.iter().all(|blocked| blocked.wants_node) {
         return "steadfast cluster status   # start what is down, then ask again".to_owned();
     }

@@ -21,8 +21,8 @@ use steadfast_raft::node::{Node, Settings};
 use steadfast_raft::types::ShardId;
 use tokio::time::Instant;
 
-use super::connection::Asker;
-use super::metrics::{Format, Holdings};
+use super::connection::Caller;
+use super::metrics::{Format, ProcessGauges};
 use super::problem::{init_error, refused, response, unready};
 use super::query::{Name, Query};
 use super::routes::{self, Handled};
@@ -55,7 +55,7 @@ fn probed(path: &str, mut response: Response) -> Response {
     response
 }
 
-pub(super) fn metrics<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn metrics<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         no_parameters(request.uri())?;
         let format = Format::asked(request.headers());
@@ -63,7 +63,7 @@ pub(super) fn metrics<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFu
         let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_parts());
         memory_parts.push(("requests", memory.requests_bytes()));
         let holdings =
-            Holdings { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
+            ProcessGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
         let body = app.metrics.expose(&app.node.metrics(), &holdings, format);
         Ok(([("content-type", format.content_type())], body).into_response())
     })
@@ -103,7 +103,7 @@ pub(super) fn shards(app: &App) -> Handled {
 }
 
 /// Returns the local replica's state hash, for comparing replicas.
-pub(super) fn hash<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn hash<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         no_parameters(request.uri())?;
         let shard = shard_in(request.uri().path())?;
@@ -116,22 +116,26 @@ pub(super) fn hash<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFutur
 
 pub(super) fn transfer_leader<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(shards::transfer_leader(&app.node, request))
 }
 
-pub(super) fn snapshot<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn snapshot<'a>(
+    app: &'a App,
+    _: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
     Box::pin(shards::snapshot(&app.node, request))
 }
 
-pub(super) fn init<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(found(&app.node, request))
+pub(super) fn init<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
+    Box::pin(bootstrap(&app.node, request))
 }
 
 /// Bootstraps a cluster.
-async fn found(node: &Node, request: Request) -> Handled {
+async fn bootstrap(node: &Node, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;

@@ -15,8 +15,8 @@ use super::users::names;
 use super::{json, setting};
 use crate::config::Size;
 use crate::http::auth::audited;
-use crate::http::connection::Asker;
-use crate::http::problem::{Wanted, refused, request_error};
+use crate::http::connection::Caller;
+use crate::http::problem::{RequestKind, refused, request_error};
 use crate::http::routes::Handled;
 use crate::http::{App, kv};
 
@@ -33,7 +33,7 @@ pub(in crate::http) fn show(app: &App) -> Handled {
 /// Creates or replaces a namespace.
 pub(in crate::http) fn set<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
@@ -48,7 +48,7 @@ pub(in crate::http) fn set<'a>(
 /// Deletes a namespace.
 pub(in crate::http) fn delete<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
@@ -91,7 +91,7 @@ fn outcome(app: &App, edited: Result<Result<Namespaces, NamespaceError>, Request
         }
         Ok(Err(error)) => Err(invalid(error.to_string())),
         Err(error) => {
-            let mut problem = request_error(&error, Wanted::Write, &app.node.status());
+            let mut problem = request_error(&error, RequestKind::Write, &app.node.status());
             if matches!(error, RequestError::Unknown(_)) {
                 problem.hint = Some(UNKNOWN_HINT.to_owned());
             }

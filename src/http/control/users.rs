@@ -16,8 +16,8 @@ use super::{json, setting};
 use crate::access::edit::{self, Edit, EditError, UserEdit};
 use crate::access::secret;
 use crate::http::auth::audited;
-use crate::http::connection::Asker;
-use crate::http::problem::{Wanted, refused, request_error};
+use crate::http::connection::Caller;
+use crate::http::problem::{RequestKind, refused, request_error};
 use crate::http::routes::Handled;
 use crate::http::{App, kv};
 use crate::resp::command_rule;
@@ -32,14 +32,14 @@ const TOKEN_EXAMPLE: &str =
 /// Shows users and roles, as this node knows them.
 pub(in crate::http) fn show(app: &App) -> Handled {
     let unknown =
-        |why| request_error(&RequestError::NotApplied(why), Wanted::Read, &app.node.status());
+        |why| request_error(&RequestError::NotApplied(why), RequestKind::Read, &app.node.status());
     Ok(json(StatusCode::OK, &view(app, &*app.node.users().map_err(unknown)?)))
 }
 
 /// Creates or replaces a role.
 pub(in crate::http) fn set_role<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
@@ -54,7 +54,7 @@ pub(in crate::http) fn set_role<'a>(
 /// Creates or changes a user.
 pub(in crate::http) fn set_user<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
@@ -87,7 +87,7 @@ pub(in crate::http) fn set_user<'a>(
 /// Makes a token, and shows it this once.
 pub(in crate::http) fn create_token<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
@@ -112,7 +112,7 @@ pub(in crate::http) fn create_token<'a>(
 /// Deletes the role, user or token that the path names.
 pub(in crate::http) fn delete<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
@@ -151,7 +151,7 @@ fn problem(app: &App, error: &EditError) -> Box<Problem> {
             refused(404, "no-such-name", "The name is not known", detail, hint)
         }
         EditError::InUse(_) => refused(409, "name-in-use", "The name is in use", detail, hint),
-        EditError::Request(error) => request_error(error, Wanted::Write, &app.node.status()),
+        EditError::Request(error) => request_error(error, RequestKind::Write, &app.node.status()),
     }
 }
 

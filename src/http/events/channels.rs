@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::{EventStream, Framing, Source};
-use crate::http::connection::Asker;
+use crate::http::connection::Caller;
 use crate::http::list::bad_parameter;
 use crate::http::problem::{forbidden, no_cluster, unavailable};
 use crate::http::query::{Name, Query};
@@ -32,7 +32,7 @@ use crate::http::{App, auth, body, control};
 /// Sends a message.
 pub(in crate::http) fn publish<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     let (head, body) = request.into_parts();
@@ -56,13 +56,13 @@ pub(in crate::http) fn publish<'a>(
 /// Streams messages.
 pub(in crate::http) fn subscribe<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     let (head, _body) = request.into_parts();
     Box::pin(async move {
         let query = Query::parse(&head.uri, &[Name::Channels, Name::Patterns])?;
-        let stream = EventStream::admit(&head.headers, &asker.draining)?;
+        let stream = EventStream::admit(&head.headers, &caller.draining)?;
         let subscription = Subscription::open(&app.node, &query, stream.framing)?;
         Ok(stream.respond(subscription.notice(ChannelEventKind::Subscribed, None), subscription))
     })

@@ -14,8 +14,8 @@ use steadfast_raft::node::feed::{Item, Watch, WatchError};
 use tokio::time::Instant;
 
 use super::{EventStream, Framing, Source};
-use crate::http::connection::Asker;
-use crate::http::problem::{Wanted, request_error};
+use crate::http::connection::Caller;
+use crate::http::problem::{RequestKind, request_error};
 use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, list};
@@ -28,7 +28,7 @@ struct Watcher {
 /// Streams changes of keys.
 pub(in crate::http) fn serve<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     let (head, _body) = request.into_parts();
@@ -41,7 +41,7 @@ pub(in crate::http) fn serve<'a>(
         let last_id = head.headers.get("last-event-id").filter(|id| !id.is_empty());
         let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()));
         let after = last_id.as_deref().or(query.get(Name::After));
-        let stream = EventStream::admit(&head.headers, &asker.draining)?;
+        let stream = EventStream::admit(&head.headers, &caller.draining)?;
         let watch = app.node.watch(prefix, after, deadline).await;
         let watch = watch.map_err(|error| refusal(error, &app.node))?;
         let watcher = Watcher { watch, framing: stream.framing };
@@ -56,7 +56,7 @@ fn refusal(error: WatchError, node: &Node) -> Box<Problem> {
             list::bad_parameter(error.to_string(), hint)
         }
         WatchError::Unavailable(refusal) => {
-            request_error(&RequestError::NotApplied(refusal), Wanted::Read, &node.status())
+            request_error(&RequestError::NotApplied(refusal), RequestKind::Read, &node.status())
         }
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn read(answer: ReadAnswer, versions: &Versions) -> Response {
         Held::Collection(kind) => {
             let mut response = problem::response(&problem::wrong_type(kind));
             let headers = response.headers_mut();
-            facts_into(headers, &facts, guarantee);
+            add_facts(headers, &facts, guarantee);
             version(headers, revision, expires_in);
             return response;
         }
@@ -176,7 +176,7 @@ pub(super) fn output(answer: &OutputsAnswer) -> Response {
     match command::word(output) {
         Ok(result) => {
             let mut response = json(&CommandAnswer { result }, &answer.facts);
-            facts_into(response.headers_mut(), &answer.facts, answer.guarantee);
+            add_facts(response.headers_mut(), &answer.facts, answer.guarantee);
             response
         }
         Err(problem) => with_facts(&problem, &answer.facts),
@@ -202,7 +202,7 @@ fn json(answer: &impl Serialize, facts: &Facts) -> Response {
 
 fn with_facts(problem: &Problem, facts: &Facts) -> Response {
     let mut response = problem::response(problem);
-    facts_into(response.headers_mut(), facts, Guarantee::Linearizable);
+    add_facts(response.headers_mut(), facts, Guarantee::Linearizable);
     response
 }
 
@@ -261,7 +261,7 @@ fn not_found(facts: &Facts, guarantee: Guarantee) -> Response {
         "the key has never been written, was deleted, or has expired",
         "",
     ));
-    facts_into(response.headers_mut(), facts, guarantee);
+    add_facts(response.headers_mut(), facts, guarantee);
     response
 }
 
@@ -282,7 +282,7 @@ pub(super) fn elsewhere(elsewhere: &Elsewhere, route: Route, asked: &Uri) -> Res
             response
         }
         // Best effort if the leader's address is not a valid header value.
-        Some(Err(_)) | None => problem::response(&problem::not_led_here(elsewhere)),
+        Some(Err(_)) | None => problem::response(&problem::not_leader(elsewhere)),
     };
     let headers = response.headers_mut();
     headers.insert(SHARD, shard.0.into());
@@ -306,7 +306,7 @@ fn condition_failed(facts: &Facts, guarantee: Guarantee, current: Option<Revisio
         "read the key again, and decide with what it is now",
     ));
     let headers = response.headers_mut();
-    facts_into(headers, facts, guarantee);
+    add_facts(headers, facts, guarantee);
     if let Some(current) = current {
         version(headers, current, None);
     }
@@ -318,14 +318,14 @@ fn respond(status: StatusCode, body: Body, facts: &Facts, guarantee: Guarantee) 
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.reserve(HEADERS_MAX);
-    facts_into(headers, facts, guarantee);
+    add_facts(headers, facts, guarantee);
     // Caches may store a response but must revalidate it.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
 }
 
 /// Adds the response's metadata headers.
-fn facts_into(headers: &mut HeaderMap, facts: &Facts, guarantee: Guarantee) {
+fn add_facts(headers: &mut HeaderMap, facts: &Facts, guarantee: Guarantee) {
     let Facts { shard, node, leader, term, applied, log_time, map_epoch } = *facts;
     let mut numbers = Numbers::new();
     headers.insert(SHARD, numbers.value(shard.0));

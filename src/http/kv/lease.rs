@@ -26,11 +26,11 @@ use steadfast_raft::node::api::{Consistency, Elsewhere, Found, ReadAnswer, Reque
 use steadfast_raft::types::{Key, Revision, TtlMs};
 use tokio::time::{Instant, sleep_until};
 
-use super::wait::{Place, Wait};
+use super::wait::{Wait, Wakeup};
 use crate::http::Draining;
 
 /// Refresh leases granted by this node for stale values: the key's version and the deadline.
-static RENEWED: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
+static REFRESH_LEASES: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
 
 /// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub(super) struct Fetched {
 }
 
 /// What comes of asking for a lease.
-enum Asked {
+enum LeaseResult {
     Granted(Revision),
     /// Another client holds the lease for this long.
     Taken(Duration),
@@ -85,7 +85,7 @@ impl Fetch {
     /// Whether this client is the one to renew a value.
     fn renews(&self, revision: Revision) -> bool {
         let now = Instant::now();
-        let mut renewed = RENEWED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut renewed = REFRESH_LEASES.lock().unwrap_or_else(PoisonError::into_inner);
         let known = renewed.get(&self.wait.key);
         if known.is_some_and(|(of, until)| *of == revision && now < *until) {
             return false;
@@ -124,19 +124,19 @@ pub(super) async fn read(
         }
         // Join the wait queue before reading, so that no change is missed.
         let Some(place) = &place else {
-            match Place::of(node, key)? {
+            match Wakeup::of(node, key)? {
                 Ok(new) => place = Some(new),
                 Err(elsewhere) => return Ok(Err(elsewhere)),
             }
             continue;
         };
         if read.found.is_none() && taken_until.is_none_or(|it| it <= began) {
-            match ask(node, key, fetch.times.lease, deadline).await? {
-                Asked::Granted(revision) => {
+            match request_lease(node, key, fetch.times.lease, deadline).await? {
+                LeaseResult::Granted(revision) => {
                     return Ok(Ok(Fetched { read, lease: Some(revision), stale: None }));
                 }
-                Asked::Taken(left) => taken_until = Some(Instant::now() + left),
-                Asked::Found => continue,
+                LeaseResult::Taken(left) => taken_until = Some(Instant::now() + left),
+                LeaseResult::Found => continue,
             }
         }
         if until <= began {
@@ -154,22 +154,22 @@ pub(super) async fn read(
 }
 
 /// Asks the key's shard for a lease.
-async fn ask(
+async fn request_lease(
     node: &Node,
     key: &Key,
     lease: Duration,
     deadline: Instant,
-) -> Result<Asked, RequestError> {
+) -> Result<LeaseResult, RequestError> {
     let (operation, _) = Operation::named(b"MISSLEASE").expect("it is listed");
     let words = vec![key.clone().into_bytes(), lease.as_millis().to_string().into()];
     let call = node.call(operation, words).expect("both words were checked");
     let answered = node.run(&mut vec![call], Consistency::Linearizable, deadline).await?;
     match answered.outputs.iter().flatten().next() {
         Some(Output::Integer(number)) => Ok(match u64::try_from(*number) {
-            Ok(revision) => Asked::Granted(Revision(revision)),
-            Err(_below_zero) => Asked::Taken(Duration::from_millis(number.unsigned_abs())),
+            Ok(revision) => LeaseResult::Granted(Revision(revision)),
+            Err(_below_zero) => LeaseResult::Taken(Duration::from_millis(number.unsigned_abs())),
         }),
-        _ => Ok(Asked::Found),
+        _ => Ok(LeaseResult::Found),
     }
 }
 
@@ -206,7 +206,11 @@ mod tests {
     }
 
     /// Requests a key with this stale period, in seconds.
-    async fn ask(node: &Node, name: &'static str, [revalidate_s, error_s]: [u64; 2]) -> Fetched {
+    async fn request_lease(
+        node: &Node,
+        name: &'static str,
+        [revalidate_s, error_s]: [u64; 2],
+    ) -> Fetched {
         let (versions, longest, timeout) = (Versions::default(), 10 * SECOND, 10 * SECOND);
         let [stale_while_revalidate, stale_if_error] =
             [revalidate_s, error_s].map(Duration::from_secs);
@@ -222,7 +226,7 @@ mod tests {
     fn of_a_thousand_callers_one_fetches_the_value() {
         with_node(1, async |node| {
             let caller = async || {
-                let fetched = ask(&node, "page", [0, 0]).await;
+                let fetched = request_lease(&node, "page", [0, 0]).await;
                 let Some(lease) = fetched.lease else {
                     assert!(fetched.read.found.is_some(), "it has waited for the value");
                     return 0;
@@ -240,8 +244,8 @@ mod tests {
     #[test]
     fn what_was_fetched_before_a_deletion_is_refused() {
         with_node(1, async |node| {
-            let lease = ask(&node, "page", [0, 0]).await.lease.expect("nobody else asks");
-            let (next, deleted) = tokio::join!(ask(&node, "page", [0, 0]), async {
+            let lease = request_lease(&node, "page", [0, 0]).await.lease.expect("nobody else asks");
+            let (next, deleted) = tokio::join!(request_lease(&node, "page", [0, 0]), async {
                 sleep(SECOND).await;
                 write(&node, Command::Delete { key: key("page"), condition: Condition::Always })
                     .await
@@ -259,20 +263,20 @@ mod tests {
     fn a_stale_value_will_do_while_one_renews_it() {
         with_node(1, async |node| {
             put(&node, "old", 60, Condition::Always).await;
-            let fresh = ask(&node, "old", [20, 0]).await;
+            let fresh = request_lease(&node, "old", [20, 0]).await;
             assert_eq!((fresh.lease, fresh.stale), (None, None));
             sleep(50 * SECOND).await;
-            let first = ask(&node, "old", [20, 0]).await;
+            let first = request_lease(&node, "old", [20, 0]).await;
             let lease = first.lease.expect("it is the first to see it");
             assert!(first.read.found.is_some() && Some(9 * SECOND) < first.stale);
-            let second = ask(&node, "old", [20, 0]).await;
+            let second = request_lease(&node, "old", [20, 0]).await;
             assert!(second.lease.is_none() && Some(9 * SECOND) < second.stale);
             // A client that accepts it only on error waits for the refresh.
             let renew = async {
                 sleep(SECOND).await;
                 put(&node, "old", 60, Condition::RevisionIs(lease)).await
             };
-            let (third, _) = tokio::join!(ask(&node, "old", [0, 20]), renew);
+            let (third, _) = tokio::join!(request_lease(&node, "old", [0, 20]), renew);
             assert_eq!((third.lease, third.stale), (None, None));
             assert_ne!(third.read.found.expect("it is there").revision, lease);
         });

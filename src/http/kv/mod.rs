@@ -12,8 +12,8 @@ use steadfast_raft::node::api::{RequestError, Route};
 use steadfast_raft::types::Value;
 use tokio::time::Instant;
 
-use super::connection::Asker;
-use super::problem::{Wanted, request_error};
+use super::connection::Caller;
+use super::problem::{RequestKind, request_error};
 use super::routes::Handled;
 use super::{App, Draining, body, problem};
 
@@ -32,40 +32,52 @@ use request::{Operation, Parameters};
 pub(super) use request::{consistency, route, ttl};
 
 /// Reads a key, or waits for it.
-pub(super) fn get<'a>(app: &'a App, asker: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(carry_out(&app.node, &asker.draining, request, request::get))
+pub(super) fn get<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
+    Box::pin(run_key_request(&app.node, &caller.draining, request, request::get))
 }
 
 /// Stores a body under a key.
-pub(super) fn put<'a>(app: &'a App, asker: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(carry_out(&app.node, &asker.draining, request, request::put))
+pub(super) fn put<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
+    Box::pin(run_key_request(&app.node, &caller.draining, request, request::put))
 }
 
 /// Removes a key.
 pub(super) fn delete<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(carry_out(&app.node, &asker.draining, request, request::delete))
+    Box::pin(run_key_request(&app.node, &caller.draining, request, request::delete))
 }
 
 /// Adds to the number under a key.
-pub(super) fn add<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn add<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(count(&app.node, request))
 }
 
 /// Executes a transaction.
-pub(super) fn transact<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn transact<'a>(
+    app: &'a App,
+    _: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
     Box::pin(run_transaction(&app.node, request))
 }
 
 /// Executes a command.
-pub(super) fn command<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn command<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(run_command(&app.node, request))
 }
 
-async fn carry_out(
+async fn run_key_request(
     node: &Node,
     draining: &Draining,
     request: Request,
@@ -80,7 +92,7 @@ async fn carry_out(
         Operation::Get { key, consistency, versions } => {
             return match node.get(key, consistency, deadline).await {
                 Ok(read) => Ok(answer::read(read, &versions)),
-                Err(error) => unanswered(&error, Wanted::Read, &node, &head.uri),
+                Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
             };
         }
         Operation::Wait(wait) => {
@@ -88,7 +100,7 @@ async fn carry_out(
             return match waited {
                 Ok(Ok(read)) => Ok(answer::waited(read, &wait.versions)),
                 Ok(Err(replica)) => Ok(answer::elsewhere(&replica, Route::Redirect, &head.uri)),
-                Err(error) => unanswered(&error, Wanted::Read, &node, &head.uri),
+                Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
             };
         }
         Operation::Fetch(fetch) => {
@@ -100,7 +112,7 @@ async fn carry_out(
             return match fetched {
                 Ok(Ok(fetched)) => Ok(answer::fetched(fetched, &fetch.wait.versions)),
                 Ok(Err(replica)) => Ok(answer::elsewhere(&replica, Route::Redirect, &head.uri)),
-                Err(error) => unanswered(&error, Wanted::Read, &node, &head.uri),
+                Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
             };
         }
         Operation::Put { key, ttl, condition } => {
@@ -138,10 +150,10 @@ async fn run_command(node: &Node, request: Request) -> Handled {
     let asked = command::Parameters::parse(&head.uri, &head.headers)?;
     let (node, deadline) = (node.via(asked.route), started + asked.timeout);
     let call = command::parse(&node, &body::read(body, command::BODY_BYTES_MAX, deadline).await?)?;
-    let wanted = if call.writes() { Wanted::Write } else { Wanted::Read };
+    let wanted = if call.writes() { RequestKind::Write } else { RequestKind::Read };
     match node.run(&mut vec![call], asked.consistency, deadline).await {
         Ok(answered) => Ok(answer::output(&answered)),
-        Err(error) => unanswered(&error, wanted, &node, &head.uri),
+        Err(error) => error_or_redirect(&error, wanted, &node, &head.uri),
     }
 }
 
@@ -154,12 +166,12 @@ async fn write(node: &Node, command: Command, deadline: Instant, uri: &Uri) -> H
             }
             Ok(response)
         }
-        Err(error) => unanswered(&error, Wanted::Write, node, uri),
+        Err(error) => error_or_redirect(&error, RequestKind::Write, node, uri),
     }
 }
 
 /// Turns a failed request into a problem or a redirect.
-fn unanswered(error: &RequestError, wanted: Wanted, node: &Node, uri: &Uri) -> Handled {
+fn error_or_redirect(error: &RequestError, wanted: RequestKind, node: &Node, uri: &Uri) -> Handled {
     match error {
         RequestError::Elsewhere(elsewhere) => Ok(answer::elsewhere(elsewhere, node.route(), uri)),
         RequestError::NotApplied(_) | RequestError::Unknown(_) => {

@@ -19,7 +19,7 @@ use steadfast_raft::types::{Key, LogTime, Revision, Slot};
 use super::problem::refused;
 use super::{body, request};
 use crate::http::auth;
-use crate::http::ops::{self, Typed, bad_condition};
+use crate::http::ops::{self, ParsedOp, bad_condition};
 use crate::http::query::{Name, Query};
 
 /// Maximum body size, with room for JSON escapes and base64.
@@ -113,12 +113,12 @@ fn steps(
     operations.map(|(i, op)| step(ops::typed(op, &format!("{list}[{i}]"))?, list, i)).collect()
 }
 
-fn step(typed: Typed, list: &str, at: usize) -> Result<Step, Box<Problem>> {
+fn step(typed: ParsedOp, list: &str, at: usize) -> Result<Step, Box<Problem>> {
     let (step, condition) = match typed {
-        Typed::Get(key) => (Step::Get { key }, Condition::Always),
-        Typed::Put { key, value, ttl, condition } => (Step::Put { key, value, ttl }, condition),
-        Typed::Delete { key, condition } => (Step::Delete { key }, condition),
-        Typed::Increment { increment, condition } => (Step::Increment(increment), condition),
+        ParsedOp::Get(key) => (Step::Get { key }, Condition::Always),
+        ParsedOp::Put { key, value, ttl, condition } => (Step::Put { key, value, ttl }, condition),
+        ParsedOp::Delete { key, condition } => (Step::Delete { key }, condition),
+        ParsedOp::Increment { increment, condition } => (Step::Increment(increment), condition),
     };
     if condition == Condition::Always {
         return Ok(step);

@@ -22,9 +22,9 @@ use super::condition::Versions;
 use crate::http::Draining;
 
 /// Polling interval when this node has no replica.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Limits polling requests to as many as the wait queues allow.
-static APART: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
+static POLLERS: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
 
 /// What a request waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,14 +51,14 @@ impl Wait {
 }
 
 /// What wakes a waiting request.
-pub(super) enum Place {
+pub(super) enum Wakeup {
     /// The key's wait queue at the local replica.
     Here(KeyWait),
     /// A polling timer.
-    Apart { _permit: SemaphorePermit<'static> },
+    Polling { _permit: SemaphorePermit<'static> },
 }
 
-impl Place {
+impl Wakeup {
     /// Registers for a key. Returns a redirect if there is no local replica and forwarding is
     /// disabled.
     pub(super) fn of(node: &Node, key: &Key) -> Result<Result<Self, Elsewhere>, RequestError> {
@@ -66,8 +66,8 @@ impl Place {
             Waiting::Here(place) => Self::Here(place),
             Waiting::Elsewhere(_) if node.route() == Route::Proxy => {
                 let refusal = Refusal::Overloaded { bound: Bound::KeyWaits };
-                let _permit = APART.try_acquire().or(Err(RequestError::NotApplied(refusal)))?;
-                Self::Apart { _permit }
+                let _permit = POLLERS.try_acquire().or(Err(RequestError::NotApplied(refusal)))?;
+                Self::Polling { _permit }
             }
             Waiting::Elsewhere(elsewhere) => return Ok(Err(elsewhere)),
         }))
@@ -76,7 +76,7 @@ impl Place {
     pub(super) async fn woken(&self) {
         match self {
             Self::Here(place) => place.woken().await,
-            Self::Apart { .. } => sleep(LOOK_INTERVAL).await,
+            Self::Polling { .. } => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -89,7 +89,7 @@ pub(super) async fn read(
     mut draining: Draining,
 ) -> Result<Result<ReadAnswer, Elsewhere>, RequestError> {
     let mut until = Instant::now() + wait.longest;
-    let place = match Place::of(node, &wait.key)? {
+    let place = match Wakeup::of(node, &wait.key)? {
         Ok(place) => place,
         Err(elsewhere) => return Ok(Err(elsewhere)),
     };

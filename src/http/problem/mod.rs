@@ -47,7 +47,7 @@ struct Kind {
 
 /// The kind of request: the same error is less serious for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum RequestKind {
     /// A read.
     Read,
     /// A write.
@@ -186,16 +186,20 @@ pub(super) fn unready(why: String) -> Box<Problem> {
 }
 
 /// Explains why a request about a key has no answer.
-pub(super) fn request_error(error: &RequestError, wanted: Wanted, status: &Status) -> Box<Problem> {
+pub(super) fn request_error(
+    error: &RequestError,
+    wanted: RequestKind,
+    status: &Status,
+) -> Box<Problem> {
     let (kind, outcome) = match error {
         RequestError::NotApplied(Refusal::Forbidden { why }) => return forbidden(why.clone()),
         RequestError::NotApplied(refusal) => (of_refusal(refusal), Outcome::NotApplied),
         RequestError::Unknown(unknown) => (of_unknown(unknown), Outcome::Unknown),
-        RequestError::Elsewhere(elsewhere) => return not_led_here(elsewhere),
+        RequestError::Elsewhere(elsewhere) => return not_leader(elsewhere),
     };
     let (http_status, outcome) = match wanted {
-        Wanted::Read => (503, Outcome::NotApplied),
-        Wanted::Write => (kind.status, outcome),
+        RequestKind::Read => (503, Outcome::NotApplied),
+        RequestKind::Write => (kind.status, outcome),
     };
     let retry = match outcome {
         Outcome::NotApplied => Retry::Safe,
@@ -215,7 +219,7 @@ pub(super) fn request_error(error: &RequestError, wanted: Wanted, status: &Statu
 }
 
 /// Names the leader to a client that routes by itself.
-pub(super) fn not_led_here(elsewhere: &Elsewhere) -> Box<Problem> {
+pub(super) fn not_leader(elsewhere: &Elsewhere) -> Box<Problem> {
     let Elsewhere { node, leads, http, .. } = elsewhere;
     let hint = if *leads {
         format!("send it to the leader at {http}, or without Steadfast-Route")
@@ -525,7 +529,7 @@ mod tests {
         for (refusal, http_status, code) in refusals() {
             let detail = refusal.to_string();
             let problem =
-                request_error(&RequestError::NotApplied(refusal), Wanted::Write, &status());
+                request_error(&RequestError::NotApplied(refusal), RequestKind::Write, &status());
             assert_eq!((problem.status, problem.code.as_str()), (http_status, code));
             assert_eq!(
                 (problem.outcome, problem.retry),
@@ -541,7 +545,8 @@ mod tests {
     #[test]
     fn a_write_in_doubt_is_unknown_and_must_not_be_sent_again() {
         for (unknown, http_status) in unknown_outcomes() {
-            let problem = request_error(&RequestError::Unknown(unknown), Wanted::Write, &status());
+            let problem =
+                request_error(&RequestError::Unknown(unknown), RequestKind::Write, &status());
             assert_eq!(
                 (problem.status, problem.code.as_str()),
                 (http_status, code::OUTCOME_UNKNOWN)
@@ -557,7 +562,7 @@ mod tests {
         let doubted =
             unknown_outcomes().into_iter().map(|(unknown, _)| RequestError::Unknown(unknown));
         for error in refused.chain(doubted) {
-            let problem = request_error(&error, Wanted::Read, &status());
+            let problem = request_error(&error, RequestKind::Read, &status());
             assert_eq!(problem.status, 503, "{error}");
             assert_eq!(
                 (problem.outcome, problem.retry),
@@ -570,11 +575,11 @@ mod tests {
     #[test]
     fn the_leader_is_named_where_it_is_known() {
         let error = RequestError::Unknown(UnknownOutcome::ConnectionLost { node: NODE });
-        let problem = request_error(&error, Wanted::Write, &status());
+        let problem = request_error(&error, RequestKind::Write, &status());
         let leader = Leader { id: 2, http: Some("http://b:7301".to_owned()) };
         assert_eq!(problem.leader, Some(leader));
         let error = RequestError::NotApplied(Refusal::NoLeader { shard: SHARD, waited_ms: 1 });
-        assert_eq!(request_error(&error, Wanted::Write, &status()).leader, None);
+        assert_eq!(request_error(&error, RequestKind::Write, &status()).leader, None);
     }
 
     #[test]
@@ -585,7 +590,7 @@ mod tests {
         {
             let elsewhere = Elsewhere { shard: SHARD, node: NODE, leads, http: http.clone() };
             let error = RequestError::Elsewhere(elsewhere);
-            for wanted in [Wanted::Read, Wanted::Write] {
+            for wanted in [RequestKind::Read, RequestKind::Write] {
                 let problem = request_error(&error, wanted, &status());
                 assert_eq!((problem.status, problem.code.as_str()), (421, "not-led-here"));
                 assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Never));

@@ -17,7 +17,7 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_raft::data::access::Need;
 
 use super::App;
-use super::connection::Asker;
+use super::connection::Caller;
 use super::problem::{refused, response};
 use super::query::{self, Query};
 
@@ -36,7 +36,7 @@ enum Handler {
     /// Returns node-local state. It takes no parameters.
     View(fn(&App) -> Handled),
     /// Any other handler.
-    Call(for<'a> fn(&'a App, &'a Asker, Request) -> BoxFuture<'a, Handled>),
+    Call(for<'a> fn(&'a App, &'a Caller, Request) -> BoxFuture<'a, Handled>),
 }
 
 /// Makes the schema of a wire type.
@@ -158,7 +158,7 @@ impl Route {
     }
 
     /// Answers a request.
-    pub(super) async fn answer(&self, app: &App, asker: &Asker, request: Request) -> Handled {
+    pub(super) async fn answer(&self, app: &App, caller: &Caller, request: Request) -> Handled {
         match self.handler {
             Handler::View(show) => {
                 // Load balancers add arbitrary parameters to probes.
@@ -167,7 +167,7 @@ impl Route {
                 }
                 show(app)
             }
-            Handler::Call(call) => call(app, asker, request).await,
+            Handler::Call(call) => call(app, caller, request).await,
         }
     }
 }

@@ -27,21 +27,21 @@ use crate::http::events::{channels, watch};
 use crate::http::{App, bulk, kv, list, many};
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
-const GO_THERE: (u16, &str, Answer) = (307, "Another node leads: ask at Location.", Answer::Empty);
+const REDIRECT: (u16, &str, Answer) = (307, "Another node leads: ask at Location.", Answer::Empty);
 const READS: &[(u16, &str, Answer)] = &[
     (200, "The value.", Answer::Bytes),
     (304, "The client has this version.", Answer::Empty),
-    GO_THERE,
+    REDIRECT,
 ];
 const HEADS: &[(u16, &str, Answer)] = &[
     (200, "The key is there.", Answer::Empty),
     (304, "The client has this version.", Answer::Empty),
-    GO_THERE,
+    REDIRECT,
 ];
 const STORES: &[(u16, &str, Answer)] =
-    &[(200, "Replaced.", Answer::Empty), (201, "Created.", Answer::Empty), GO_THERE];
+    &[(200, "Replaced.", Answer::Empty), (201, "Created.", Answer::Empty), REDIRECT];
 const REMOVES: &[(u16, &str, Answer)] =
-    &[(204, "It is not there, now. Steadfast-Existed: whether it was.", Answer::Empty), GO_THERE];
+    &[(204, "It is not there, now. Steadfast-Existed: whether it was.", Answer::Empty), REDIRECT];
 const READ_PROBLEMS: &[u16] = &[400, 404, 412, 421, 503];
 const WRITE_PROBLEMS: &[u16] = &[400, 403, 408, 412, 413, 415, 421, 503, 504, 507];
 
@@ -205,7 +205,7 @@ const INCREMENT: Route = Route {
     body: Body::Json(SchemaGenerator::subschema_for::<IncrRequest>),
     answers: &[
         (200, "The sum is stored.", Answer::Json(SchemaGenerator::subschema_for::<IncrAnswer>)),
-        GO_THERE,
+        REDIRECT,
     ],
     problems: &[400, 403, 408, 409, 412, 413, 415, 421, 503, 504, 507],
 };
@@ -335,7 +335,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         body: Body::Json(SchemaGenerator::subschema_for::<TxnRequest>),
         answers: &[
             (200, "It was carried out.", Answer::Json(SchemaGenerator::subschema_for::<TxnAnswer>)),
-            GO_THERE,
+            REDIRECT,
         ],
         problems: &[400, 403, 408, 409, 413, 415, 421, 422, 503, 504, 507],
     },
@@ -355,7 +355,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
                 "It was carried out.",
                 Answer::Json(SchemaGenerator::subschema_for::<CommandAnswer>),
             ),
-            GO_THERE,
+            REDIRECT,
         ],
         problems: &[400, 403, 408, 409, 413, 415, 421, 503, 504, 507],
     },

@@ -72,7 +72,7 @@ async fn a_write_whose_node_falls_silent_is_sent_nowhere_else() {
     };
     let endpoints = [endpoint, other.endpoint.clone()];
     let client = Client::new(&endpoints, Some(Duration::from_millis(1))).expect("good endpoints");
-    client.seen.be_patient();
+    client.seen.disable_hedging();
     let error = tokio::select! {
         stored = put(&client) => stored.expect_err("no answer"),
         () = falls_silent => unreachable!("it stays silent"),
@@ -127,7 +127,7 @@ async fn a_busy_node_is_waited_for_and_a_silent_one_is_not() {
                 Ok(node)
             }
         };
-        client.first(&nodes, ask).await.expect("an answer")
+        client.hedged(&nodes, ask).await.expect("an answer")
     };
     assert_eq!(ask(true).await, "busy");
     assert_eq!(ask(false).await, "other");

@@ -101,7 +101,7 @@ async fn nobody() -> String {
 fn client(endpoints: &[&str]) -> Client {
     let endpoints: Vec<_> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
     let client = Client::new(&endpoints, None).expect("good endpoints");
-    client.seen.be_patient();
+    client.seen.disable_hedging();
     client
 }
 

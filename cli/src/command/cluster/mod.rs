@@ -224,7 +224,7 @@ nodes are down and without a majority. Exits with 10 unless the cluster is healt
 /// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
 const HANDOVER_MAX: Duration = Duration::from_millis(500);
 /// Polling interval.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shows how the cluster is.
 #[derive(Clone, Debug, clap::Args)]
@@ -236,13 +236,13 @@ impl Status {
         let started = Instant::now();
         let mut report = survey(client).await?;
         while report.verdict == Verdict::Unavailable && started.elapsed() < HANDOVER_MAX {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             report = survey(client).await?;
         }
         if let Some(endpoint) = &report.newest {
             // Optional: they only add reasons to the report, and older nodes have none.
             let operations = client.operations_at(endpoint).await.unwrap_or_default();
-            report.tell(&operations);
+            report.add_operations(&operations);
         }
         Ok(Output::Status(report))
     }

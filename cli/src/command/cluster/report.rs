@@ -162,11 +162,11 @@ pub struct Silent {
 impl Report {
     /// Puts the views together.
     pub fn of(witnesses: Vec<EndpointReport>) -> Self {
-        Self::with_word(witnesses, &[])
+        Self::with_peer_reports(witnesses, &[])
     }
 
     /// Merges the views with second-hand reports on the shards of nodes that did not respond.
-    pub fn with_word(witnesses: Vec<EndpointReport>, heard: &[ShardsView]) -> Self {
+    pub fn with_peer_reports(witnesses: Vec<EndpointReport>, heard: &[ShardsView]) -> Self {
         let mut silent = Vec::new();
         let mut views = BTreeMap::new();
         let mut strangers = 0;
@@ -205,7 +205,7 @@ impl Report {
     }
 
     /// Adds the reasons and progress of recent operations, given oldest first.
-    pub fn tell(&mut self, operations: &[Operation]) {
+    pub fn add_operations(&mut self, operations: &[Operation]) {
         self.notices = all(&self.nodes, self.paused, operations);
     }
 
@@ -358,7 +358,9 @@ fn shards(views: &[ClusterView], nodes: &[Node], heard: &[ShardsView]) -> Vec<Sh
     let answered = |id: u32| views.iter().any(|view| view.node == Some(id));
     for node in nodes.iter().filter(|node| node.up && !answered(node.id)) {
         for (id, replicas) in &mut replicas {
-            replicas.extend(by_word(node.id, *id, replicas, heard).map(|view| (node.id, view)));
+            replicas.extend(
+                replica_from_peers(node.id, *id, replicas, heard).map(|view| (node.id, view)),
+            );
         }
     }
     let of = |(id, replicas): (u32, Vec<_>)| shard(id, &replicas, placed.get(&id).cloned(), nodes);
@@ -366,7 +368,7 @@ fn shards(views: &[ClusterView], nodes: &[Node], heard: &[ShardsView]) -> Vec<Sh
 }
 
 /// Reconstructs an unresponsive node's replica from the freshest second-hand report.
-fn by_word(
+fn replica_from_peers(
     node: u32,
     shard: u32,
     others: &[(u32, ShardView)],

@@ -55,7 +55,7 @@ pub(in crate::command) async fn survey(client: &Client) -> Result<Report, Client
         heard = join_all(answered.iter().map(|endpoint| client.shards(endpoint))).await;
     }
     let heard: Vec<ShardsView> = heard.into_iter().flatten().collect();
-    Ok(Report::with_word(witnesses(known), &heard))
+    Ok(Report::with_peer_reports(witnesses(known), &heard))
 }
 
 /// Whether a node is listed that did not answer.

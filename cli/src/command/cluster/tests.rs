@@ -119,14 +119,14 @@ fn status_uses_what_one_node_heard_when_others_are_silent() {
         shards: vec![heard(1, leader, 600), heard(7, leader, 600)],
         ..ShardsView::default()
     };
-    let all = Report::with_word(witnesses(&[1, 3]), &[told(Some(3))]);
+    let all = Report::with_peer_reports(witnesses(&[1, 3]), &[told(Some(3))]);
     let headline = "healthy: 3/3 nodes, 2/2 shards led, can lose 1 more node";
     check(&all, Verdict::Healthy, headline);
     assert_eq!(all.nodes[2].leads, 2);
     assert_eq!((all.shards[0].leader, all.shards[0].term.as_str()), (Some(3), "6.3"));
     assert_eq!(all.shards[0].replicas[&3].role, Role::Leader);
     // A dead node's last report does not count.
-    let alone = Report::with_word(witnesses(&[]), &[told(None)]);
+    let alone = Report::with_peer_reports(witnesses(&[]), &[told(None)]);
     let headline =
         "unavailable: 1/3 nodes, 0/2 shards led; a shard without a leader serves no keys";
     check(&alone, Verdict::Unavailable, headline);

@@ -26,7 +26,7 @@ healthy: besides, every node is up and ready, so nothing is missing.
 Exits with 8 if that is not so in time, and says what is missing.";
 
 /// Polling interval.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait. Anything longer should be reported as no progress.
 const WAIT_MS_MAX: u64 = 24 * 3_600_000;
 
@@ -52,10 +52,10 @@ impl Wait {
         loop {
             let Ok(seen) = timeout_at(deadline, survey(client)).await else { break };
             report = seen?;
-            if report.meets(self.goal) || deadline <= Instant::now() + LOOK_INTERVAL {
+            if report.meets(self.goal) || deadline <= Instant::now() + POLL_INTERVAL {
                 break;
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(Output::Waited { goal: self.goal, waited: started.elapsed(), report })
     }

@@ -232,7 +232,7 @@ impl Import {
                 passed_over: done.passed_over,
             };
             // A part of blank lines says nothing of the key that they stand for.
-            source.passes_over |= done.passed_over;
+            source.skipping |= done.passed_over;
         }
         bar.finish_and_clear();
         if let Some(why) = source.cut().filter(|_| !self.partial) {

@@ -6,7 +6,7 @@ use std::io::{BufRead, Read};
 use serde::de::{Error, IgnoredAny, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::source::{LINE_BYTES_MAX, Misread};
+use super::source::{LINE_BYTES_MAX, ParseError};
 use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 
@@ -98,7 +98,7 @@ impl<R: BufRead> Objects<R> {
     }
 
     /// Returns the next key, and on which line it begins.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, Line)>, Misread> {
+    pub(super) fn next(&mut self) -> Result<Option<(u64, Line)>, ParseError> {
         loop {
             self.pass_separators();
             let rest = &self.buffer[self.at..];
@@ -109,7 +109,7 @@ impl<R: BufRead> Objects<R> {
                     Some(Ok(object)) => {
                         let end = self.at + objects.byte_offset();
                         self.pass(end);
-                        match object.line().map_err(|why| Misread::of_key(line, &why))? {
+                        match object.line().map_err(|why| ParseError::of_key(line, &why))? {
                             Some(read) => return Ok(Some((line, read))),
                             None => continue,
                         }
@@ -123,7 +123,7 @@ impl<R: BufRead> Objects<R> {
                 let cut = "its list has no end, so it is cut";
                 let fix = "get the whole file again";
                 let is_cut = self.list == List::Open;
-                return if is_cut { Err(Misread::new(line, cut, fix)) } else { Ok(None) };
+                return if is_cut { Err(ParseError::new(line, cut, fix)) } else { Ok(None) };
             }
             self.fill()?;
         }
@@ -153,16 +153,20 @@ impl<R: BufRead> Objects<R> {
     }
 
     /// Doubles the buffer, so that a long object is not parsed too often.
-    fn fill(&mut self) -> Result<(), Misread> {
+    fn fill(&mut self) -> Result<(), ParseError> {
         self.buffer.drain(..self.at);
         self.at = 0;
         let held = self.buffer.len();
         if LINE_BYTES_MAX < held as u64 {
-            return Err(Misread::new(self.line, "it is longer than any key and value", "split it"));
+            return Err(ParseError::new(
+                self.line,
+                "it is longer than any key and value",
+                "split it",
+            ));
         }
         let more = held.max(BLOCK_BYTES);
         let read = self.text.by_ref().take(more as u64).read_to_end(&mut self.buffer);
-        let read = read.map_err(|error| Misread::unreadable(self.line, &error))?;
+        let read = read.map_err(|error| ParseError::unreadable(self.line, &error))?;
         self.ended = read < more;
         Ok(())
     }
@@ -184,14 +188,14 @@ impl Object {
 }
 
 /// Explains what is wrong with the object at the start of `text`, and how to fix it.
-fn misread(line: u64, error: &serde_json::Error, text: &[u8]) -> Misread {
+fn misread(line: u64, error: &serde_json::Error, text: &[u8]) -> ParseError {
     let said = error.to_string();
     // The position is relative to the object.
     let why = said.rsplit_once(" at line ").map_or(&*said, |(why, _place)| why);
     let line = line + (error.line() as u64).saturating_sub(1);
     let place = text.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
     if error.is_syntax() && place.is_some_and(|place| std::str::from_utf8(place).is_err()) {
-        return Misread::not_utf8(line);
+        return ParseError::not_utf8(line);
     }
     let fix = if why.starts_with("unknown field") {
         "`jq -c '{key, value}' FILE | steadfast import -` leaves other fields out; where the names are \
@@ -201,5 +205,5 @@ fn misread(line: u64, error: &serde_json::Error, text: &[u8]) -> Misread {
     } else {
         "an object is {\"key\": \"..\", \"value\": \"..\"}; correct the file and import it again"
     };
-    Misread::new(line, why, fix)
+    ParseError::new(line, why, fix)
 }

@@ -51,7 +51,7 @@ pub(super) struct Source {
     keys: u64,
     end: Option<u64>,
     /// Whether continuation lines of the last key are skipped, because it was not stored.
-    pub(super) passes_over: bool,
+    pub(super) skipping: bool,
 }
 
 type Text = Box<dyn BufRead>;
@@ -66,13 +66,13 @@ enum Form {
 
 /// A parse error and its line.
 #[derive(Debug)]
-pub(super) struct Misread {
+pub(super) struct ParseError {
     line: u64,
     why: String,
     fix: String,
 }
 
-impl Misread {
+impl ParseError {
     pub(super) fn new(line: u64, why: &str, fix: &str) -> Self {
         Self { line, why: why.to_owned(), fix: fix.to_owned() }
     }
@@ -103,7 +103,7 @@ impl Misread {
 impl Source {
     /// Reads the beginning, and tells by it what the file is.
     pub(super) fn new(bytes: impl Read + 'static, name: &str) -> Result<Self, CommandError> {
-        let unreadable = |error| Misread::unreadable(1, &error).of(name);
+        let unreadable = |error| ParseError::unreadable(1, &error).of(name);
         let (head, bytes) =
             unpacked(bytes).and_then(|it| peeked(it, rdb::HEAD_BYTES)).map_err(unreadable)?;
         if rdb::is_rdb(&head) {
@@ -147,7 +147,7 @@ impl Source {
             read,
             keys: 0,
             end: None,
-            passes_over: false,
+            skipping: false,
         }
     }
 
@@ -201,7 +201,7 @@ impl Source {
             Form::Export(text) => {
                 let begin = part.len();
                 let mut read = next_line(text, part).map_err(|why| {
-                    Misread::new(self.read + 1, &why, "check the file").of(&self.name)
+                    ParseError::new(self.read + 1, &why, "check the file").of(&self.name)
                 })?;
                 if !part.ends_with(b"\n") && !is_json_whole(&part[begin..]) {
                     // The file was cut within this line, which [`Self::cut`] tells.
@@ -210,8 +210,8 @@ impl Source {
                 }
                 self.read += u64::from(read);
                 self.count(&part[begin..]);
-                self.passes_over &= is_more(&part[begin..]);
-                if self.passes_over {
+                self.skipping &= is_more(&part[begin..]);
+                if self.skipping {
                     part.truncate(begin);
                     part.push(b'\n');
                 }
@@ -235,7 +235,7 @@ impl Source {
         let checked = next.and_then(|next| match next {
             Some((at, line)) => match check(&line) {
                 Ok(()) => Ok(Some((at, line))),
-                Err(why) => Err(Misread::of_key(at, &why)),
+                Err(why) => Err(ParseError::of_key(at, &why)),
             },
             None => Ok(None),
         });
@@ -259,7 +259,7 @@ impl Source {
 
     /// Appends the first line of a Redis key. Returns whether there is one.
     fn begin_key(&mut self, lines: Option<Vec<Line>>, part: &mut Vec<u8>) -> bool {
-        (self.rest, self.passes_over) = (lines.unwrap_or_default().into(), false);
+        (self.rest, self.skipping) = (lines.unwrap_or_default().into(), false);
         if 1 < self.rest.len() {
             self.spans.push(self.read..self.read + self.rest.len() as u64);
         }
@@ -270,7 +270,7 @@ impl Source {
     fn next_of_key(&mut self, part: &mut Vec<u8>) -> bool {
         let Some(line) = self.rest.pop_front() else { return false };
         self.read += 1;
-        if self.passes_over {
+        if self.skipping {
             part.push(b'\n');
         } else {
             line.push_to(part);

@@ -7,7 +7,7 @@ use std::io::{self, BufRead, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
-use super::source::{LINE_BYTES_MAX, Misread};
+use super::source::{LINE_BYTES_MAX, ParseError};
 use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 
@@ -84,12 +84,12 @@ fn reader<R: BufRead>(text: R, delimiter: u8) -> Rows<R> {
 }
 
 /// Reads the next row that is not empty. Returns the number of its first line.
-fn next<R: BufRead>(rows: &mut Rows<R>, row: &mut ByteRecord) -> Result<Option<u64>, Misread> {
+fn next<R: BufRead>(rows: &mut Rows<R>, row: &mut ByteRecord) -> Result<Option<u64>, ParseError> {
     loop {
         rows.get_mut().left_bytes = LINE_BYTES_MAX;
         let read = rows.read_byte_record(row);
         let end = rows.get_ref().line;
-        let more = read.map_err(|error| Misread::unreadable(end, &error.into()))?;
+        let more = read.map_err(|error| ParseError::unreadable(end, &error.into()))?;
         if !more || (row.len() == 1 && row[0] == END[1..]) {
             return Ok(None);
         }
@@ -102,7 +102,7 @@ fn next<R: BufRead>(rows: &mut Rows<R>, row: &mut ByteRecord) -> Result<Option<u
 
 impl<R: BufRead> Table<R> {
     /// Reads a table that begins with `head`.
-    pub(super) fn new(text: R, head: &[u8], is_whole: bool) -> Result<Self, Misread> {
+    pub(super) fn new(text: R, head: &[u8], is_whole: bool) -> Result<Self, ParseError> {
         let dialect = Dialect::of(head, is_whole)?;
         let (mut rows, mut row) = (reader(text, dialect.delimiter), ByteRecord::new());
         for _ in 0..dialect.skip {
@@ -117,21 +117,21 @@ impl<R: BufRead> Table<R> {
     }
 
     /// Returns the next key, and on which line it begins.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, Line)>, Misread> {
+    pub(super) fn next(&mut self) -> Result<Option<(u64, Line)>, ParseError> {
         let Some(at) = next(&mut self.rows, &mut self.row)? else { return Ok(None) };
         if self.row.iter().next_back().is_some_and(|field| field.ends_with(END)) {
-            return Err(Misread::new(at, "a quote is opened and not closed", "close it"));
+            return Err(ParseError::new(at, "a quote is opened and not closed", "close it"));
         }
         let mut line = Line::default();
         for (i, field) in self.row.iter().enumerate() {
             let text = text(at, field)?;
             if text.starts_with(' ') && text.trim_start().starts_with('"') {
                 let why = "a quote stands behind a space, so it would be part of the value";
-                return Err(Misread::new(at, why, "take out the spaces behind the commas"));
+                return Err(ParseError::new(at, why, "take out the spaces behind the commas"));
             }
             let text = if self.dialect.trims { text.trim() } else { text };
             let name = self.dialect.columns.get(i).map_or("", String::as_str);
-            set(&mut line, name, text).map_err(|why| Misread::of_key(at, &why))?;
+            set(&mut line, name, text).map_err(|why| ParseError::of_key(at, &why))?;
         }
         // Of two columns for the same each row fills one.
         line.key.take_if(|key| key.is_empty() && line.key64.is_some());
@@ -165,13 +165,13 @@ fn set(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn text(line: u64, field: &[u8]) -> Result<&str, Misread> {
-    std::str::from_utf8(field).map_err(|_bytes| Misread::not_utf8(line))
+fn text(line: u64, field: &[u8]) -> Result<&str, ParseError> {
+    std::str::from_utf8(field).map_err(|_bytes| ParseError::not_utf8(line))
 }
 
 impl Dialect {
     /// Detects the dialect from the first rows.
-    fn of(head: &[u8], is_whole: bool) -> Result<Self, Misread> {
+    fn of(head: &[u8], is_whole: bool) -> Result<Self, ParseError> {
         // Excel's `sep=` line.
         let told = head.strip_prefix(b"sep=").and_then(|rest| rest.first());
         let skip = usize::from(told.is_some());
@@ -188,7 +188,7 @@ impl Dialect {
             if 0 < at {
                 let why = "it names the columns, and something stands above it";
                 let fix = "take out what stands above it; if it is a key itself, put another such line first";
-                return Err(Misread::new(*line, why, fix));
+                return Err(ParseError::new(*line, why, fix));
             }
             let columns = names.iter().map(|name| name.trim().to_lowercase());
             let columns = known(*line, columns.collect())?;
@@ -207,13 +207,13 @@ impl Dialect {
             let why = "it names columns, but not both of keys and of values";
             let fix =
                 "name them key and value; if it is a key itself, put the line `key,value` first";
-            return Err(Misread::new(*line, why, fix));
+            return Err(ParseError::new(*line, why, fix));
         }
         Self::without_names(&samples, skip)
     }
 
     /// Detects the dialect of a key-value table without a header.
-    fn without_names(samples: &[(u8, Vec<Sample>)], skip: usize) -> Result<Self, Misread> {
+    fn without_names(samples: &[(u8, Vec<Sample>)], skip: usize) -> Result<Self, ParseError> {
         let is_pair = |(_, row): &Sample| {
             2 <= row.len() && row[2..].iter().all(|more| more.trim().is_empty())
         };
@@ -225,19 +225,19 @@ impl Dialect {
                 let odd = rows.iter().skip(skip).find(|row| !is_pair(row));
                 let (line, count) = odd.map_or((1, 0), |(line, row)| (*line, row.len()));
                 let why = format!("it has {count} columns, not a key and a value");
-                return Err(Misread::new(line, &why, HEADER));
+                return Err(ParseError::new(line, &why, HEADER));
             }
             _ => {
                 let why =
                     "it has two columns by more than one of the signs that may stand between them";
-                return Err(Misread::new(1 + skip as u64, why, HEADER));
+                return Err(ParseError::new(1 + skip as u64, why, HEADER));
             }
         };
         if rows.iter().skip(skip).all(|(_, row)| row[1].starts_with(' ')) {
             let why = "a space stands before each value";
             let fix =
                 "a first line `key,value` has it be part of them, and `key, value` leaves it out";
-            return Err(Misread::new(1 + skip as u64, why, fix));
+            return Err(ParseError::new(1 + skip as u64, why, fix));
         }
         let columns = vec!["key".to_owned(), "value".to_owned()];
         Ok(Self { delimiter, skip, columns, has_names: false, trims: false })
@@ -276,14 +276,14 @@ fn is_partial(row: &[String]) -> bool {
 }
 
 /// Returns the names, if each is one that an import knows, once.
-fn known(line: u64, names: Vec<String>) -> Result<Vec<String>, Misread> {
+fn known(line: u64, names: Vec<String>) -> Result<Vec<String>, ParseError> {
     for (i, name) in names.iter().enumerate() {
         let is_twice = !name.is_empty() && names[..i].contains(name);
         if is_twice || !NAMES.contains(&name.as_str()) {
             let why = format!("there is no place for the column {name:?}");
             let fix = "take it out; an import knows key, value, ttl, ttl_ms, expires_at_ms, and key64 \
                        and value64 for base64url";
-            return Err(Misread::new(line, &why, fix));
+            return Err(ParseError::new(line, &why, fix));
         }
     }
     Ok(names)

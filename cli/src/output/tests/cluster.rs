@@ -159,7 +159,7 @@ fn status_says_what_goes_on_and_what_holds_and_how_to_undo_it() {
         });
         serde_json::from_value(json).expect("an operation")
     };
-    report.tell(&[
+    report.add_operations(&[
         operation(38, "drain", Some(2), "done", Some("old kernel")),
         operation(39, "drain", Some(2), "done", Some("new kernel")),
         operation(40, "pause", None, "done", None),
@@ -221,12 +221,12 @@ fn a_wait_that_was_in_vain_says_what_is_missing() {
         report: report(nodes, 3),
     };
     let met = waited(Goal::Healthy, &[1, 2, 3]);
-    assert_eq!((met.exit(), met.talk().as_deref()), (Exit::Done, Some("waited 2300ms")));
+    assert_eq!((met.exit(), met.remarks().as_deref()), (Exit::Done, Some("waited 2300ms")));
     let missed = waited(Goal::Leader, &[1, 2]);
     assert_eq!(missed.exit(), Exit::WaitDeadline);
-    let talk = missed.talk().expect("it says why");
+    let talk = missed.remarks().expect("it says why");
     assert_eq!(talk, "error: not so within 2300ms: shard s2 has no leader");
-    let talk = waited(Goal::Healthy, &[1, 2]).talk().expect("it says why");
+    let talk = waited(Goal::Healthy, &[1, 2]).remarks().expect("it says why");
     let node = "node n3 is down: last heard of 4 s ago";
     assert_eq!(talk, format!("error: not so within 2300ms: shard s2 has no leader; {node}"));
     let json: Value = serde_json::from_slice(&printed(&missed, Format::Json, PIPE)).expect("JSON");
@@ -243,7 +243,7 @@ fn nobody_there_has_exit_codes_of_its_own() {
         report: report(&[], 0),
     };
     assert_eq!(waited.exit(), Exit::WaitDeadline);
-    assert!(waited.talk().is_some_and(|talk| talk.contains("no endpoint answered")));
+    assert!(waited.remarks().is_some_and(|talk| talk.contains("no endpoint answered")));
 }
 
 /// A node that was heard of just now, one that is gone, and one that never said anything.
@@ -304,6 +304,6 @@ fn nodes_are_listed_with_what_is_known_of_each() {
 "
         .trim_start_matches('\n'),
     );
-    assert_eq!(output.talk().as_deref(), Some("as n1 knows them"));
+    assert_eq!(output.remarks().as_deref(), Some("as n1 knows them"));
     assert_eq!(printed(&output, Format::Raw, PIPE), b"1 2 3");
 }

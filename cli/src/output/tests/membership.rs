@@ -110,13 +110,13 @@ fn an_operation_is_told_by_how_it_stands() {
 #[test]
 fn who_stops_waiting_is_told_how_to_go_on() {
     let waited = |operation| Output::Membership(Membership::Asked { operation, waited: true });
-    let left = waited(operation(Kind::Add, State::Running)).talk().expect("it says how");
+    let left = waited(operation(Kind::Add, State::Running)).remarks().expect("it says how");
     assert_eq!(
         left,
         "it goes on by itself; `steadfast cluster history 41 --wait` waits for its end"
     );
     let waits_for = Some("placement is paused".to_owned());
-    let stuck = waited(Operation { waits_for, ..operation(Kind::Add, State::Running) }).talk();
+    let stuck = waited(Operation { waits_for, ..operation(Kind::Add, State::Running) }).remarks();
     assert!(stuck.is_some_and(|talk| talk.starts_with("it waits: placement is paused\n")));
 }
 
@@ -125,7 +125,7 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
     let drained = |warnings: &[&str]| {
         let warnings = warnings.iter().map(ToString::to_string).collect();
         let operation = Operation { warnings, ..operation(Kind::Drain, State::Done) };
-        Output::Membership(Membership::Asked { operation, waited: true }).talk()
+        Output::Membership(Membership::Asked { operation, waited: true }).remarks()
     };
     let safe = "stop it when you like; `steadfast node undrain 4` takes it back";
     assert_eq!(drained(&[]).as_deref(), Some(safe));
@@ -138,7 +138,7 @@ fn what_is_so_already_is_no_error() {
     let already = Already { why: "n4 is drained already".to_owned(), operation: None };
     let output = Output::Membership(Membership::Already(already.clone()));
     assert_eq!((table(&output).as_str(), output.exit()), ("n4 is drained already\n", Exit::Done));
-    assert_eq!(output.talk().as_deref(), Some("nothing was changed"));
+    assert_eq!(output.remarks().as_deref(), Some("nothing was changed"));
     let planned = planned(Plan { already: Some(already), ..empty() });
     assert_eq!(table(&planned), "n4 is drained already; there is nothing to do\n");
     assert_eq!(planned.exit(), Exit::Done);

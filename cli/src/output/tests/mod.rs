@@ -104,7 +104,7 @@ fn what_an_operation_answers_is_printed_part_by_part() {
         assert_eq!(printed(&output, Format::Table, PIPE), pipe);
         assert_eq!(printed(&output, Format::Table, TERMINAL), terminal);
         assert_eq!(printed(&output, Format::Raw, TERMINAL), raw);
-        assert_eq!((output.exit(), output.talk().is_some()), (exit, exit != Exit::Done));
+        assert_eq!((output.exit(), output.remarks().is_some()), (exit, exit != Exit::Done));
     };
     check(Word::Nil, b"", b"", b"", Exit::NotFound);
     check(Word::Integer(-1), b"-1\n", b"-1\n", b"-1", Exit::Done);
@@ -142,7 +142,7 @@ fn a_missing_key_is_silence_on_stdout_and_exit_code_3() {
     let output = Output::Read { key: b"a\xff".to_vec(), read, meta: false };
     assert!(printed(&output, Format::Table, TERMINAL).is_empty());
     assert!(printed(&output, Format::Raw, TERMINAL).is_empty());
-    assert_eq!(output.talk().as_deref(), Some("there is no key a\\xff"));
+    assert_eq!(output.remarks().as_deref(), Some("there is no key a\\xff"));
     assert_eq!(output.exit(), Exit::NotFound);
 }
 

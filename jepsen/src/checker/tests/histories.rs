@@ -322,8 +322,8 @@ fn what_is_said_to_be_left_ends_by_the_deadline() {
     gone(written().ok(READ, &left(1))).is("ttl", "valid", "");
     gone(written().ok(READ, &left(61))).is("ttl", "invalid", "61 ms are said to be left, where");
     gone(written().ok(READ, &left(0))).is("ttl", "invalid", "0 ms are said to be left");
-    let for_good = written().ok(WRITE_2, &facts(2, 2, 1_010));
-    let said = for_good.ok(READ, &format!("{},\"ttl_ms\":5", read(2, 2, 2, 1_020)));
+    let without_ttl = written().ok(WRITE_2, &facts(2, 2, 1_010));
+    let said = without_ttl.ok(READ, &format!("{},\"ttl_ms\":5", read(2, 2, 2, 1_020)));
     said.is("ttl", "invalid", "5 ms are said to be left of what has no deadline");
 }
 

@@ -58,17 +58,20 @@ struct Register;
 
 /// A step, and whether it is indeterminate.
 #[derive(Clone, Copy, Debug)]
-struct Told(Step, bool);
+struct RecordedStep(Step, bool);
 
 impl Specification for Register {
     type State = Option<u64>;
-    type Operation = Told;
+    type Operation = RecordedStep;
 
     fn init() -> Option<u64> {
         None
     }
 
-    fn apply(&Told(step, open): &Told, &state: &Option<u64>) -> (bool, Option<u64>) {
+    fn apply(
+        &RecordedStep(step, open): &RecordedStep,
+        &state: &Option<u64>,
+    ) -> (bool, Option<u64>) {
         match step.apply(state) {
             Some(next) => (true, next),
             None => (open, state),
@@ -85,7 +88,7 @@ fn todc(ops: &[Op]) -> bool {
     }
     events.sort_unstable();
     let actions = events.into_iter().map(|(_, i, is_call)| {
-        let told = Told(ops[i].step, ops[i].is_open());
+        let told = RecordedStep(ops[i].step, ops[i].is_open());
         (i, if is_call { Action::Call(told) } else { Action::Response(told) })
     });
     let actions: Vec<_> = actions.collect();

@@ -17,8 +17,8 @@ use steadfast_raft::node::api::{Kind, RequestError};
 use steadfast_raft::types::{Key, Revision, TtlMs, Value};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Fate, passes};
-use crate::http::problem::{Wanted, refused, request_error};
+use super::{LineResult, back_off};
+use crate::http::problem::{RequestKind, refused, request_error};
 use crate::http::{body, ops};
 
 /// Reads a body line by line, buffering only the current line and its chunk.
@@ -76,7 +76,7 @@ fn too_long() -> Box<Problem> {
 
 /// A parsed line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Typed {
+pub(super) enum ParsedLine {
     /// The manifest.
     Manifest(Manifest),
     /// A key to store.
@@ -95,13 +95,13 @@ pub(super) enum Typed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Put {
     pub(super) key: Key,
-    pub(super) holds: Holds,
-    pub(super) lives: Lives,
+    pub(super) holds: Content,
+    pub(super) expiry: Expiry,
 }
 
 /// The content of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Holds {
+pub(super) enum Content {
     /// A plain value.
     Value(Value),
     /// A collection, from the items of one line or several.
@@ -110,7 +110,7 @@ pub(super) enum Holds {
 
 /// A key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lives {
+pub(super) enum Expiry {
     ForEver,
     /// Relative to now.
     For(TtlMs),
@@ -118,7 +118,7 @@ pub(super) enum Lives {
     Until(u64),
 }
 
-impl Lives {
+impl Expiry {
     /// Returns its time to live as of `now_ms`. The error is that it has passed.
     pub(super) fn ttl(self, now_ms: u64) -> Result<Option<TtlMs>, ()> {
         match self {
@@ -133,12 +133,12 @@ impl Lives {
 }
 
 /// Reads a line.
-pub(super) fn parse(text: &[u8]) -> Result<Typed, Box<Problem>> {
+pub(super) fn parse(text: &[u8]) -> Result<ParsedLine, Box<Problem>> {
     // Concatenated files may each start with a byte order mark.
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     // Derived deserializers also accept arrays for structs.
     match text.trim_ascii_start().first() {
-        None => return Ok(Typed::Blank),
+        None => return Ok(ParsedLine::Blank),
         Some(b'{') => {}
         Some(_) => return Err(bad("it is no JSON object".to_owned())),
     }
@@ -160,41 +160,41 @@ pub(super) fn parse(text: &[u8]) -> Result<Typed, Box<Problem>> {
             expires_at_ms,
             ..
         } => {
-            let lives = match (ttl_ms, expires_at_ms) {
-                (None, None) => Lives::ForEver,
-                (_, Some(due_ms)) => Lives::Until(due_ms),
-                (Some(ms @ 1..=limits::TTL_MS_MAX), None) => Lives::For(TtlMs(ms)),
+            let expiry = match (ttl_ms, expires_at_ms) {
+                (None, None) => Expiry::ForEver,
+                (_, Some(due_ms)) => Expiry::Until(due_ms),
+                (Some(ms @ 1..=limits::TTL_MS_MAX), None) => Expiry::For(TtlMs(ms)),
                 (Some(ms), None) => return Err(bad(format!("ttl_ms cannot be {ms}"))),
             };
             let key = ops::key(key, key64, "")?;
             let holds = match (kind, items) {
-                (None, None) if !more => Holds::Value(ops::value(value, value64, "")?),
+                (None, None) if !more => Content::Value(ops::value(value, value64, "")?),
                 (Some(kind), Some(items)) if value.is_none() && value64.is_none() => {
                     let items = Items::parse(&kind, &items, ends).map_err(bad)?;
                     if more {
-                        return Ok(Typed::More(key, items));
+                        return Ok(ParsedLine::More(key, items));
                     }
-                    Holds::Items(vec![items])
+                    Content::Items(vec![items])
                 }
                 _ => return Err(bad("it has either a value, or a type and items".to_owned())),
             };
-            Ok(Typed::Put(Put { key, holds, lives }))
+            Ok(ParsedLine::Put(Put { key, holds, expiry }))
         }
     }
 }
 
 /// Parses a manifest, cursor or end line, which must have no other fields.
-fn mark(line: Line) -> Result<Typed, Box<Problem>> {
+fn mark(line: Line) -> Result<ParsedLine, Box<Problem>> {
     let only = |kept: Line| line == kept;
     let none = Line::default;
     if only(Line { cursor: line.cursor.clone(), ..none() }) {
-        return Ok(Typed::Cursor);
+        return Ok(ParsedLine::Cursor);
     }
     if only(Line { export: line.export.clone(), ..none() }) {
-        return Ok(line.export.map_or(Typed::Blank, Typed::Manifest));
+        return Ok(line.export.map_or(ParsedLine::Blank, ParsedLine::Manifest));
     }
     if only(Line { end: line.end, ..none() }) {
-        return Ok(line.end.map_or(Typed::Blank, Typed::End));
+        return Ok(line.end.map_or(ParsedLine::Blank, ParsedLine::End));
     }
     Err(bad("it says more than one thing".to_owned()))
 }
@@ -307,36 +307,36 @@ fn bytes_of(item: &[Bytes]) -> usize {
 
 /// The destination of a collection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place<'a> {
+pub(super) struct Destination<'a> {
     pub(super) key: &'a Key,
     /// Whether the items are appended to the existing ones.
     pub(super) more: bool,
     /// Whether a key that is there stays as it is.
     pub(super) if_absent: bool,
-    pub(super) lives: Lives,
+    pub(super) expiry: Expiry,
 }
 
 /// Why a collection is not stored.
 #[derive(Debug)]
-pub(super) struct Unwritten {
+pub(super) struct StoreError {
     pub(super) problem: Box<Problem>,
     /// Whether a part of it is.
     pub(super) in_part: bool,
 }
 
-impl Unwritten {
+impl StoreError {
     pub(super) fn by(error: &RequestError, node: &Node, in_part: bool) -> Self {
-        Self { problem: request_error(error, Wanted::Write, &node.status()), in_part }
+        Self { problem: request_error(error, RequestKind::Write, &node.status()), in_part }
     }
 }
 
 /// Fails if a call did. The others of its batch have taken effect.
-fn check_outputs(outputs: &[Output]) -> Result<(), Unwritten> {
+fn check_outputs(outputs: &[Output]) -> Result<(), StoreError> {
     let failed =
         outputs.iter().find_map(|it| if let Output::Failed(why) = it { Some(why) } else { None });
     failed.map_or(Ok(()), |why| {
         let why = format!("its key is now missing or incomplete, since items were refused ({why})");
-        Err(Unwritten {
+        Err(StoreError {
             problem: refused(409, "command-failed", "Items were not stored", why, ""),
             in_part: true,
         })
@@ -346,11 +346,11 @@ fn check_outputs(outputs: &[Output]) -> Result<(), Unwritten> {
 /// Stores a collection, a command at a time.
 pub(super) async fn store(
     node: &Node,
-    place: Place<'_>,
+    place: Destination<'_>,
     items: &[Items],
     deadline: Instant,
-) -> Result<Fate, Unwritten> {
-    let Place { key, more, if_absent, lives } = place;
+) -> Result<LineResult, StoreError> {
+    let Destination { key, more, if_absent, expiry } = place;
     let word = || Bytes::copy_from_slice(key.as_bytes());
     let parse = |name: &[u8], words| node.parse(name, words).expect("these words are its own");
     let mut in_part = more;
@@ -360,7 +360,7 @@ pub(super) async fn store(
     let adding = items.iter().flat_map(|it| it.calls(node, key).expect("its items were read"));
     for call in adding.collect::<Vec<_>>() {
         loop {
-            let Ok(ttl) = lives.ttl(node.wall_ms()) else { return Ok(Fate::Expired) };
+            let Ok(ttl) = expiry.ttl(node.wall_ms()) else { return Ok(LineResult::Expired) };
             let first: &[u8] = if in_part { b"EXISTS" } else { b"DEL" };
             let mut calls = vec![parse(first, vec![word()]), call.clone()];
             // Set each time: if the key expires midway, the rest must not live forever.
@@ -368,7 +368,7 @@ pub(super) async fn store(
             let watched = (if_absent && !in_part).then(|| (key.clone(), Revision(0)));
             let error = match node.run_if(watched.into_iter().collect(), calls, deadline).await {
                 Ok(done) => {
-                    let Some(outputs) = done.outputs else { return Ok(Fate::Kept) };
+                    let Some(outputs) = done.outputs else { return Ok(LineResult::Kept) };
                     check_outputs(&outputs)?;
                     if in_part && !may_be_empty && outputs[0] == Output::Integer(0) {
                         // It expired, or was evicted or deleted: the later items must not look like
@@ -378,18 +378,18 @@ pub(super) async fn store(
                             .run_if(unchanged, vec![parse(b"DEL", vec![word()])], deadline)
                             .await;
                         return removed
-                            .map(|_| Fate::Expired)
-                            .map_err(|error| Unwritten::by(&error, node, true));
+                            .map(|_| LineResult::Expired)
+                            .map_err(|error| StoreError::by(&error, node, true));
                     }
                     break;
                 }
                 Err(error) => error,
             };
-            if !passes(&error, deadline).await {
-                return Err(Unwritten::by(&error, node, in_part));
+            if !back_off(&error, deadline).await {
+                return Err(StoreError::by(&error, node, in_part));
             }
         }
         in_part = true;
     }
-    Ok(Fate::Stored)
+    Ok(LineResult::Stored)
 }

@@ -21,8 +21,8 @@ use steadfast_raft::node::api::{Refusal, RequestError, WriteResult};
 use steadfast_raft::types::{Key, NodeId};
 use tokio::time::{Instant, sleep};
 
-use self::lines::{Holds, Items, Lines, Lives, Place, Put, Typed, Unwritten, bad};
-use crate::http::problem::{Wanted, refused, request_error};
+use self::lines::{Content, Destination, Expiry, Items, Lines, ParsedLine, Put, StoreError, bad};
+use crate::http::problem::{RequestKind, refused, request_error};
 use crate::http::query::{Name, Query};
 use crate::http::{Draining, auth, body, control, list};
 
@@ -41,7 +41,7 @@ pub(super) struct Stopped {
 
 /// What a line asks for.
 #[derive(Debug)]
-enum Taken {
+enum LineAction {
     /// To store a key.
     Put(Put),
     /// To add items to the collection of the line before.
@@ -80,9 +80,9 @@ struct Import<'a> {
 #[derive(Clone, Debug)]
 struct Last {
     key: Key,
-    lives: Lives,
+    expiry: Expiry,
     /// The result of its items so far, once written.
-    fate: Option<Fate>,
+    result: Option<LineResult>,
 }
 
 /// Lines that are executed together.
@@ -104,7 +104,7 @@ struct Latest {
     first_line: u64,
     last_line: u64,
     /// The result of the other lines.
-    others: Vec<Fate>,
+    others: Vec<LineResult>,
     /// Whether it continues a collection from the previous window.
     more: bool,
     /// Whether the next line may continue it: not if its own line was skipped.
@@ -113,7 +113,7 @@ struct Latest {
 
 /// The result of one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum LineResult {
     Stored,
     Kept,
     Expired,
@@ -133,8 +133,8 @@ pub(super) async fn import(
     let mut import = Import { node, asked, read: before, keys: 0, done, last: None };
     match Box::pin(import.run(Lines::new(body), draining)).await {
         Ok(()) => {
-            let fate = import.last.as_ref().and_then(|last| last.fate);
-            import.done.passed_over = fate.is_some_and(|fate| fate != Fate::Stored);
+            let result = import.last.as_ref().and_then(|last| last.result);
+            import.done.passed_over = result.is_some_and(|result| result != LineResult::Stored);
             Ok(control::json(StatusCode::OK, &import.done))
         }
         Err(problem) => Err(Stopped { problem, lines: import.done.lines }),
@@ -150,7 +150,7 @@ fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
         let detail = format!("the Content-Type is {media:?}, not {NDJSON}");
         return Err(refused(415, "not-ndjson", "The body must be lines of JSON", detail, EXAMPLE));
     }
-    list::proxy_alone(headers)?;
+    list::require_forwarding(headers)?;
     let query = Query::parse(uri, &[Name::FirstLine, Name::IfAbsent, Name::Timeout])?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
     let if_absent = list::flag(&query, Name::IfAbsent)?;
@@ -204,12 +204,12 @@ impl Import<'_> {
             let taken = self.take(lines::parse(&text)?)?;
             self.read += 1;
             match taken {
-                Taken::Put(put) => {
+                LineAction::Put(put) => {
                     window.put(put, self.read, self.asked.if_absent, self.node.wall_ms());
                     self.keys += 1;
                 }
-                Taken::More(last, items) => window.more(last, items, self.read),
-                Taken::Nothing => {}
+                LineAction::More(last, items) => window.more(last, items, self.read),
+                LineAction::Nothing => {}
             }
             window.count += 1;
             window.bytes += text.len();
@@ -219,42 +219,44 @@ impl Import<'_> {
     }
 
     /// Takes the line after the last one.
-    fn take(&mut self, line: Typed) -> Result<Taken, Box<Problem>> {
+    fn take(&mut self, line: ParsedLine) -> Result<LineAction, Box<Problem>> {
         let first = self.read == 0;
-        if self.done.ended && line != Typed::Blank {
+        if self.done.ended && line != ParsedLine::Blank {
             return Err(bad("there is more after the end mark".to_owned()));
         }
         match line {
-            Typed::Manifest(manifest) if first => match manifest.unreadable() {
+            ParsedLine::Manifest(manifest) if first => match manifest.unreadable() {
                 Some(why) => Err(no_manifest(&why)),
-                None => Ok(Taken::Nothing),
+                None => Ok(LineAction::Nothing),
             },
-            Typed::Manifest(_) => Err(bad("a manifest stands on the first line alone".to_owned())),
-            Typed::End(End { keys }) => {
+            ParsedLine::Manifest(_) => {
+                Err(bad("a manifest stands on the first line alone".to_owned()))
+            }
+            ParsedLine::End(End { keys }) => {
                 if self.asked.first_line == 1 && keys != self.keys {
                     let came = self.keys;
                     return Err(bad(format!("it says that there are {keys} keys; {came} came")));
                 }
                 self.done.ended = true;
-                Ok(Taken::Nothing)
+                Ok(LineAction::Nothing)
             }
-            Typed::Put(put) => {
-                let (key, lives, fate) = (put.key.clone(), put.lives, None);
-                let collects = matches!(put.holds, Holds::Items(_));
-                self.last = collects.then_some(Last { key, lives, fate });
-                Ok(Taken::Put(put))
+            ParsedLine::Put(put) => {
+                let (key, expiry, result) = (put.key.clone(), put.expiry, None);
+                let collects = matches!(put.holds, Content::Items(_));
+                self.last = collects.then_some(Last { key, expiry, result });
+                Ok(LineAction::Put(put))
             }
-            Typed::More(key, items) => {
+            ParsedLine::More(key, items) => {
                 if self.last.is_none() && self.read + 1 == self.asked.first_line {
                     // The lines before it came with another request.
-                    let (key, fate) = (key.clone(), Some(Fate::Stored));
-                    self.last = Some(Last { key, lives: Lives::ForEver, fate });
+                    let (key, result) = (key.clone(), Some(LineResult::Stored));
+                    self.last = Some(Last { key, expiry: Expiry::ForEver, result });
                 }
                 let last = self.last.clone().filter(|last| last.key == key);
                 let last = last.ok_or_else(|| bad("the line before it has another key".into()))?;
-                Ok(Taken::More(last, items))
+                Ok(LineAction::More(last, items))
             }
-            Typed::Cursor | Typed::Blank => Ok(Taken::Nothing),
+            ParsedLine::Cursor | ParsedLine::Blank => Ok(LineAction::Nothing),
         }
     }
 
@@ -263,24 +265,24 @@ impl Import<'_> {
         let deadline = Instant::now() + self.asked.timeout;
         let (node, if_absent) = (self.node, self.asked.if_absent);
         let writes = window.puts.into_values().map(|latest| async move {
-            let fate = Box::pin(store(node, &latest, if_absent, deadline)).await;
-            (latest, fate)
+            let result = Box::pin(store(node, &latest, if_absent, deadline)).await;
+            (latest, result)
         });
         let mut writes: FuturesUnordered<_> = writes.collect();
-        let mut failed: BTreeMap<u64, Unwritten> = BTreeMap::new();
+        let mut failed: BTreeMap<u64, StoreError> = BTreeMap::new();
         let mut last_done = 0;
-        while let Some((latest, fate)) = writes.next().await {
+        while let Some((latest, result)) = writes.next().await {
             let Latest { put, first_line, last_line, others, more, .. } = latest;
-            match fate {
-                Ok(fate) => {
+            match result {
+                Ok(result) => {
                     if let Some(last) = self.last.as_mut().filter(|last| last.key == put.key) {
-                        last.fate = Some(fate);
+                        last.result = Some(result);
                     }
                     // A continued key was counted with its first line.
-                    let own = (!more).then_some(fate);
-                    others.into_iter().chain(own).for_each(|fate| self.count(fate));
+                    let own = (!more).then_some(result);
+                    others.into_iter().chain(own).for_each(|result| self.count(result));
                     // The others changed nothing.
-                    if fate == Fate::Stored {
+                    if result == LineResult::Stored {
                         last_done = last_done.max(last_line);
                     }
                 }
@@ -294,11 +296,11 @@ impl Import<'_> {
         Err(self.unwritten(&failed, last_done, window.upto))
     }
 
-    fn count(&mut self, fate: Fate) {
-        match fate {
-            Fate::Stored => self.done.stored += 1,
-            Fate::Kept => self.done.kept += 1,
-            Fate::Expired => self.done.expired += 1,
+    fn count(&mut self, result: LineResult) {
+        match result {
+            LineResult::Stored => self.done.stored += 1,
+            LineResult::Kept => self.done.kept += 1,
+            LineResult::Expired => self.done.expired += 1,
         }
     }
 
@@ -306,15 +308,15 @@ impl Import<'_> {
     /// later ones.
     fn unwritten(
         &mut self,
-        failed: &BTreeMap<u64, Unwritten>,
+        failed: &BTreeMap<u64, StoreError>,
         last_done: u64,
         upto: u64,
     ) -> Box<Problem> {
-        let (first, Unwritten { problem, .. }) =
+        let (first, StoreError { problem, .. }) =
             failed.first_key_value().expect("something failed");
         self.done.lines = first - 1;
         let problem = Problem::clone(problem);
-        let is_unknown = |it: &Unwritten| it.in_part || it.problem.outcome == Outcome::Unknown;
+        let is_unknown = |it: &StoreError| it.in_part || it.problem.outcome == Outcome::Unknown;
         let unknown = failed.values().any(is_unknown);
         if !unknown && last_done < *first {
             return self.stopped_by(problem);
@@ -348,7 +350,7 @@ impl Import<'_> {
     fn stopping(&self) -> Box<Problem> {
         let node = self.node.status().member.map_or_else(NodeId::default, |(_, node)| node);
         let error = RequestError::NotApplied(Refusal::Stopping { node });
-        self.stopped_by(*request_error(&error, Wanted::Write, &self.node.status()))
+        self.stopped_by(*request_error(&error, RequestKind::Write, &self.node.status()))
     }
 }
 
@@ -379,37 +381,39 @@ fn stopped(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
 impl Window {
     /// Adds a put. Of several lines for one key, keeps the one that would win if they ran in order.
     fn put(&mut self, put: Put, line: u64, if_absent: bool, now_ms: u64) {
-        let lives = |put: &Put| put.lives.ttl(now_ms).is_ok();
+        let expiry = |put: &Put| put.expiry.ttl(now_ms).is_ok();
         let Some(latest) = self.puts.get_mut(&put.key) else {
             self.puts.insert(put.key.clone(), Latest::new(put, line));
             return;
         };
         latest.last_line = line;
         latest.open = false;
-        let fate = match (lives(&latest.put), lives(&put)) {
-            (_, false) => Fate::Expired,
-            (true, true) if if_absent => Fate::Kept,
+        let result = match (expiry(&latest.put), expiry(&put)) {
+            (_, false) => LineResult::Expired,
+            (true, true) if if_absent => LineResult::Kept,
             (lived, true) => {
                 (latest.put, latest.open) = (put, true);
-                if lived { Fate::Stored } else { Fate::Expired }
+                if lived { LineResult::Stored } else { LineResult::Expired }
             }
         };
-        latest.others.push(fate);
+        latest.others.push(result);
     }
 
     /// Takes more items of the collection of the line before.
     fn more(&mut self, last: Last, items: Items, line: u64) {
         match self.puts.get_mut(&last.key) {
-            Some(Latest { put: Put { holds: Holds::Items(all), .. }, last_line, open, .. }) => {
+            Some(Latest {
+                put: Put { holds: Content::Items(all), .. }, last_line, open, ..
+            }) => {
                 *last_line = line;
                 if *open {
                     all.push(items);
                 }
             }
             // The earlier items were written with the previous window, or skipped.
-            Some(_) | None if last.fate == Some(Fate::Stored) => {
-                let Last { key, lives, fate: _ } = last;
-                let put = Put { key: key.clone(), holds: Holds::Items(vec![items]), lives };
+            Some(_) | None if last.result == Some(LineResult::Stored) => {
+                let Last { key, expiry, result: _ } = last;
+                let put = Put { key: key.clone(), holds: Content::Items(vec![items]), expiry };
                 self.puts.insert(key, Latest { more: true, ..Latest::new(put, line) });
             }
             Some(_) | None => {}
@@ -430,36 +434,36 @@ async fn store(
     latest: &Latest,
     if_absent: bool,
     deadline: Instant,
-) -> Result<Fate, Unwritten> {
-    let Latest { put: Put { key, holds, lives }, more, .. } = latest;
+) -> Result<LineResult, StoreError> {
+    let Latest { put: Put { key, holds, expiry }, more, .. } = latest;
     let value = match holds {
-        Holds::Value(value) => value,
-        Holds::Items(items) => {
-            let place = Place { key, more: *more, if_absent, lives: *lives };
+        Content::Value(value) => value,
+        Content::Items(items) => {
+            let place = Destination { key, more: *more, if_absent, expiry: *expiry };
             return lines::store(node, place, items, deadline).await;
         }
     };
     let condition = if if_absent { Condition::Absent } else { Condition::Always };
     loop {
         // Checked on each attempt: a key that expired meanwhile must not come back.
-        let Ok(ttl) = lives.ttl(node.wall_ms()) else { return Ok(Fate::Expired) };
+        let Ok(ttl) = expiry.ttl(node.wall_ms()) else { return Ok(LineResult::Expired) };
         let (key, value) = (key.clone(), value.clone());
         let error = match node.write(Command::Put { key, value, ttl, condition }, deadline).await {
             Ok(written) => {
                 let kept = matches!(written.result, WriteResult::ConditionFailed { .. });
-                return Ok(if kept { Fate::Kept } else { Fate::Stored });
+                return Ok(if kept { LineResult::Kept } else { LineResult::Stored });
             }
             Err(error) => error,
         };
-        if !passes(&error, deadline).await {
-            return Err(Unwritten::by(&error, node, false));
+        if !back_off(&error, deadline).await {
+            return Err(StoreError::by(&error, node, false));
         }
     }
 }
 
 /// Backs off if the node is overloaded, because imports have the lowest priority. Returns whether
 /// to retry.
-async fn passes(error: &RequestError, deadline: Instant) -> bool {
+async fn back_off(error: &RequestError, deadline: Instant) -> bool {
     // It was certainly not applied.
     let is_busy = matches!(
         error,
@@ -485,7 +489,7 @@ mod tests {
     use futures_util::stream;
     use steadfast_raft::types::{TtlMs, Value};
 
-    use super::lines::{Lives, parse as parse_line};
+    use super::lines::{Expiry, parse as parse_line};
     use super::*;
 
     #[test]
@@ -512,12 +516,12 @@ mod tests {
 
     fn put(text: &str) -> Put {
         let typed = parse_line(text.as_bytes()).expect("a good line");
-        let Typed::Put(put) = typed else { panic!("{typed:?} is no key") };
+        let ParsedLine::Put(put) = typed else { panic!("{typed:?} is no key") };
         put
     }
 
     fn value(put: &Put) -> &[u8] {
-        let Holds::Value(value) = &put.holds else { panic!("{put:?} is no value") };
+        let Content::Value(value) = &put.holds else { panic!("{put:?} is no value") };
         value.as_bytes()
     }
 
@@ -532,25 +536,28 @@ mod tests {
     fn a_line_is_one_key_or_one_mark() {
         let text = put(r#"{"key": "a", "value": "1"}"#);
         assert_eq!((text.key.as_bytes(), value(&text)), (&b"a"[..], &b"1"[..]));
-        assert_eq!(text.lives, Lives::ForEver);
+        assert_eq!(text.expiry, Expiry::ForEver);
         let bytes = put(r#"{"key64": "_w", "value64": "AAE", "ttl_ms": 5, "expires_at_ms": 900}"#);
         assert_eq!((bytes.key.as_bytes(), value(&bytes)), (&b"\xff"[..], &b"\0\x01"[..]));
-        assert_eq!(bytes.lives, Lives::Until(900), "the deadline counts");
+        assert_eq!(bytes.expiry, Expiry::Until(900), "the deadline counts");
         let left = put(r#"{"key": "a", "value": "", "ttl_ms": 5}"#);
-        assert_eq!(left.lives, Lives::For(TtlMs(5)));
-        assert!(matches!(parse_line(br#"{"cursor": "1.A"}"#), Ok(Typed::Cursor)));
-        assert!(matches!(parse_line(br#"{"end": {"keys": 3}}"#), Ok(Typed::End(End { keys: 3 }))));
-        assert!(matches!(parse_line(b" \r"), Ok(Typed::Blank)));
+        assert_eq!(left.expiry, Expiry::For(TtlMs(5)));
+        assert!(matches!(parse_line(br#"{"cursor": "1.A"}"#), Ok(ParsedLine::Cursor)));
+        assert!(matches!(
+            parse_line(br#"{"end": {"keys": 3}}"#),
+            Ok(ParsedLine::End(End { keys: 3 }))
+        ));
+        assert!(matches!(parse_line(b" \r"), Ok(ParsedLine::Blank)));
         let marked = put("\u{feff}{\"key\": \"a\", \"value\": \"1\"}\r");
         assert_eq!(marked, text, "it was saved with a byte order mark");
         let manifest = br#"{"export": {"format": 1, "of": "a later version"}}"#;
-        assert!(matches!(parse_line(manifest), Ok(Typed::Manifest(_))));
+        assert!(matches!(parse_line(manifest), Ok(ParsedLine::Manifest(_))));
 
         let hash = put(r#"{"key": "a", "type": "hash", "items": ["f", 1]}"#);
-        assert!(matches!(hash.holds, Holds::Items(items) if items.len() == 1));
+        assert!(matches!(hash.holds, Content::Items(items) if items.len() == 1));
         let more =
             parse_line(br#"{"key": "a", "type": "zset", "items": ["f", "1.5"], "more": true}"#);
-        assert!(matches!(more, Ok(Typed::More(_, _))));
+        assert!(matches!(more, Ok(ParsedLine::More(_, _))));
 
         refused_line(r#"{"key": "a", "type": "heap", "items": ["a"]}"#, "bad-line", "none of hash");
         refused_line(r#"{"key": "a", "type": "hash", "items": ["a"]}"#, "bad-line", "last part");
@@ -586,11 +593,11 @@ mod tests {
 
     #[test]
     fn a_deadline_is_kept_and_one_that_has_passed_is_told() {
-        assert_eq!(Lives::Until(900).ttl(899), Ok(Some(TtlMs(1))));
-        assert_eq!(Lives::Until(900).ttl(900), Err(()));
-        assert_eq!(Lives::For(TtlMs(7)).ttl(900), Ok(Some(TtlMs(7))));
-        assert_eq!(Lives::ForEver.ttl(900), Ok(None));
-        assert_eq!(Lives::Until(u64::MAX).ttl(0), Ok(Some(TtlMs(limits::TTL_MS_MAX))));
+        assert_eq!(Expiry::Until(900).ttl(899), Ok(Some(TtlMs(1))));
+        assert_eq!(Expiry::Until(900).ttl(900), Err(()));
+        assert_eq!(Expiry::For(TtlMs(7)).ttl(900), Ok(Some(TtlMs(7))));
+        assert_eq!(Expiry::ForEver.ttl(900), Ok(None));
+        assert_eq!(Expiry::Until(u64::MAX).ttl(0), Ok(Some(TtlMs(limits::TTL_MS_MAX))));
     }
 
     #[test]
@@ -646,12 +653,12 @@ mod tests {
 
     #[test]
     fn import_writes_one_line_per_key_and_counts_all() {
-        let put = |value: &str, lives: Lives| {
+        let put = |value: &str, expiry: Expiry| {
             let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
-            let (key, holds) = (Key::try_from(Bytes::from("a")), Holds::Value(value));
-            Put { key: key.expect("short"), holds, lives }
+            let (key, holds) = (Key::try_from(Bytes::from("a")), Content::Value(value));
+            Put { key: key.expect("short"), holds, expiry }
         };
-        let gone = Lives::Until(900);
+        let gone = Expiry::Until(900);
         let take = |if_absent, puts: Vec<Put>| {
             let mut window = Window::default();
             for (put, line) in puts.into_iter().zip(5..) {
@@ -661,21 +668,21 @@ mod tests {
             let value = String::from_utf8(value(&latest.put).to_vec()).expect("text");
             (value, latest.first_line, latest.last_line, latest.others)
         };
-        let one = || vec![put("1", Lives::ForEver), put("2", Lives::ForEver), put("3", gone)];
+        let one = || vec![put("1", Expiry::ForEver), put("2", Expiry::ForEver), put("3", gone)];
         let last = take(false, one());
         assert_eq!(
             last,
-            ("2".into(), 5, 7, vec![Fate::Stored, Fate::Expired]),
+            ("2".into(), 5, 7, vec![LineResult::Stored, LineResult::Expired]),
             "the last that lives"
         );
         let first = take(true, one());
         assert_eq!(
             first,
-            ("1".into(), 5, 7, vec![Fate::Kept, Fate::Expired]),
+            ("1".into(), 5, 7, vec![LineResult::Kept, LineResult::Expired]),
             "the first that lives"
         );
-        let late = take(true, vec![put("1", gone), put("2", Lives::ForEver)]);
-        assert_eq!(late, ("2".into(), 5, 6, vec![Fate::Expired]));
+        let late = take(true, vec![put("1", gone), put("2", Expiry::ForEver)]);
+        assert_eq!(late, ("2".into(), 5, 6, vec![LineResult::Expired]));
     }
 
     #[test]
@@ -703,20 +710,20 @@ mod tests {
     /// A collection of several lines is one key, also where a window ends among them.
     #[test]
     fn items_of_several_lines_come_together() {
-        let Typed::Put(first) =
+        let ParsedLine::Put(first) =
             parse_line(br#"{"key": "a", "type": "set", "items": ["1"]}"#).expect("it is read")
         else {
             panic!("it is a key")
         };
         let more = || {
             let line = br#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
-            let Ok(Typed::More(key, items)) = parse_line(line) else { panic!("it is more") };
+            let Ok(ParsedLine::More(key, items)) = parse_line(line) else { panic!("it is more") };
             (key, items)
         };
-        let last = |fate| Last { key: more().0, lives: Lives::ForEver, fate };
+        let last = |result| Last { key: more().0, expiry: Expiry::ForEver, result };
         let items = |window: &Window| {
             let latest = window.puts.values().next()?;
-            let Holds::Items(items) = &latest.put.holds else { panic!("these are items") };
+            let Content::Items(items) = &latest.put.holds else { panic!("these are items") };
             Some((items.len(), latest.more, latest.last_line))
         };
         let mut window = Window::default();
@@ -729,10 +736,10 @@ mod tests {
         assert_eq!(items(&window), Some((2, false, 8)));
 
         let mut next = Window::default();
-        next.more(last(Some(Fate::Kept)), more().1, 6);
+        next.more(last(Some(LineResult::Kept)), more().1, 6);
         assert_eq!(items(&next), None, "it stays as it was");
-        next.more(last(Some(Fate::Stored)), more().1, 7);
-        next.more(last(Some(Fate::Stored)), more().1, 8);
+        next.more(last(Some(LineResult::Stored)), more().1, 7);
+        next.more(last(Some(LineResult::Stored)), more().1, 8);
         assert_eq!(items(&next), Some((2, true, 8)));
     }
 }

@@ -6,8 +6,8 @@
 use std::io::{self, Read};
 use std::str::FromStr;
 
-use super::packed::{Decoder, Packed, garbled, intset, listpack, ziplist};
-use super::{Held, stream};
+use super::packed::{Decoder, Packed, corrupt, intset, listpack, ziplist};
+use super::{Content, stream};
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::api::command::Word;
@@ -44,7 +44,7 @@ pub(super) fn read<R: Read>(
     input: &mut Packed<R>,
     code: u8,
     is_valkey: bool,
-) -> io::Result<Option<Held>> {
+) -> io::Result<Option<Content>> {
     let kind = match (code, is_valkey) {
         (1 | 10 | 14 | 18, _) => "list",
         (2 | 11 | 20, _) => "set",
@@ -73,7 +73,7 @@ pub(super) fn read<R: Read>(
         25 => reader.input.time().and_then(|_earliest| reader.compact(listpack, 3)),
         _stream => stream::read(&mut reader, code),
     }?;
-    Ok(Some(reader.unfit.map_or(Held::Collection(reader.lines), Held::Unfit)))
+    Ok(Some(reader.unfit.map_or(Content::Collection(reader.lines), Content::Unfit)))
 }
 
 /// Reports that a collection is past [`COLLECTION_BYTES_MAX`].
@@ -87,7 +87,7 @@ pub(super) fn parse<T: FromStr>(text: &[u8]) -> io::Result<T> {
 }
 
 pub(super) fn malformed() -> io::Error {
-    garbled("a collection is malformed")
+    corrupt("a collection is malformed")
 }
 
 impl<R: Read> Reader<'_, R> {

@@ -32,13 +32,13 @@ struct Entry {
     /// Of the databases of the source, the one that has it.
     database: u64,
     key: Text,
-    held: Held,
-    lives: Lives,
+    held: Content,
+    expiry: Expiry,
 }
 
 /// A key's value.
 #[derive(Debug, PartialEq, Eq)]
-enum Held {
+enum Content {
     String(Text),
     /// The lines of a collection, still without their key.
     Collection(Vec<Line>),
@@ -60,7 +60,7 @@ struct Text {
 
 /// A key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lives {
+enum Expiry {
     ForEver,
     /// So many milliseconds from now.
     For(u64),
@@ -88,24 +88,28 @@ impl Entry {
             return Err(format!("whose name has more than {KEY_BYTES_MAX} bytes"));
         }
         let mut lines = match self.held {
-            Held::String(value) if value.is_whole() => vec![Line::of(&self.key.head, &value.head)],
-            Held::Collection(lines) => {
+            Content::String(value) if value.is_whole() => {
+                vec![Line::of(&self.key.head, &value.head)]
+            }
+            Content::Collection(lines) => {
                 let Line { key, key64, .. } = Line::of_key(&self.key.head);
                 let named = |line| Line { key: key.clone(), key64: key64.clone(), ..line };
                 lines.into_iter().map(named).collect()
             }
-            Held::Unfit(why) => return Err(why),
-            Held::String(_) => {
+            Content::Unfit(why) => return Err(why),
+            Content::String(_) => {
                 return Err(format!("whose value has more than {VALUE_BYTES_MAX} bytes"));
             }
-            Held::Other(name) => return Err(format!("of type {name}")),
-            Held::Refused(said) => return Err(format!("that the server does not show ({said})")),
+            Content::Other(name) => return Err(format!("of type {name}")),
+            Content::Refused(said) => {
+                return Err(format!("that the server does not show ({said})"));
+            }
         };
         let first = lines.first_mut().ok_or("without items")?;
-        match self.lives {
-            Lives::ForEver => {}
-            Lives::For(ms) => first.ttl_ms = Some(ms),
-            Lives::Until(ms) => first.expires_at_ms = Some(ms),
+        match self.expiry {
+            Expiry::ForEver => {}
+            Expiry::For(ms) => first.ttl_ms = Some(ms),
+            Expiry::Until(ms) => first.expires_at_ms = Some(ms),
         }
         Ok(lines)
     }

@@ -42,7 +42,7 @@ enum Length {
 }
 
 /// The error for corrupt data.
-pub(super) fn garbled(what: &str) -> io::Error {
+pub(super) fn corrupt(what: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
 
@@ -95,7 +95,7 @@ impl<R: Read> Packed<R> {
             }
             0x80 => Length::Bytes(u32::from_be_bytes(self.array()?).into()),
             0x81 => Length::Bytes(u64::from_be_bytes(self.array()?)),
-            0x82..=0xbf => return Err(garbled("no number begins like this")),
+            0x82..=0xbf => return Err(corrupt("no number begins like this")),
             0xc0..=0xff => Length::Packed(six_bits),
         })
     }
@@ -103,7 +103,7 @@ impl<R: Read> Packed<R> {
     pub(super) fn number(&mut self) -> io::Result<u64> {
         match self.length()? {
             Length::Bytes(number) => Ok(number),
-            Length::Packed(_) => Err(garbled("a string is where a number should be")),
+            Length::Packed(_) => Err(corrupt("a string is where a number should be")),
         }
     }
 
@@ -147,14 +147,14 @@ impl<R: Read> Packed<R> {
                 let packed = if len < packed { None } else { Some(self.bytes(packed)?) };
                 let unpacked =
                     packed.and_then(|packed| unpack(&packed, usize::try_from(len).ok()?));
-                unpacked.map(Text::whole).ok_or_else(|| garbled("a packed string is broken"))
+                unpacked.map(Text::whole).ok_or_else(|| corrupt("a packed string is broken"))
             }
             Length::Packed(_) => Err(unknown_packing()),
         }
     }
 
     /// Skips a string.
-    pub(super) fn pass_text(&mut self) -> io::Result<()> {
+    pub(super) fn skip_string(&mut self) -> io::Result<()> {
         let count = match self.length()? {
             Length::Bytes(count) => count,
             Length::Packed(kind @ 0..=2) => 1 << kind,
@@ -170,7 +170,7 @@ impl<R: Read> Packed<R> {
 }
 
 fn unknown_packing() -> io::Error {
-    garbled("a string is packed in an unknown way")
+    corrupt("a string is packed in an unknown way")
 }
 
 /// Decompresses LZF to this length. Each step is a literal run or a back-reference.

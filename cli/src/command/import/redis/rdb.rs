@@ -10,8 +10,8 @@
 
 use std::io::{self, BufReader, Read};
 
-use super::packed::{Packed, garbled};
-use super::{Entry, Held, Lives, collection};
+use super::packed::{Packed, corrupt};
+use super::{Content, Entry, Expiry, collection};
 
 /// Bytes needed to detect an RDB file: its magic and first opcode.
 pub(in crate::command::import) const HEAD_BYTES: u64 = 10;
@@ -76,7 +76,7 @@ fn module_type(number: u64) -> String {
 }
 
 /// Reads what `DUMP` returned of a collection: type u8 | value | version u16 | crc64.
-pub(super) fn dumped(payload: &[u8]) -> io::Result<Held> {
+pub(super) fn dumped(payload: &[u8]) -> io::Result<Content> {
     /// Valkey's own versions begin here.
     const VALKEY_VERSION_MIN: u16 = 80;
     let (_, [low, high, sum @ ..]) =
@@ -85,7 +85,7 @@ pub(super) fn dumped(payload: &[u8]) -> io::Result<Held> {
     let mut input = Packed::new(payload);
     let [kind] = input.array()?;
     let Some(held) = collection::read(&mut input, kind, is_valkey)? else {
-        return Ok(Held::Unfit(format!("in the unknown encoding {kind}")));
+        return Ok(Content::Unfit(format!("in the unknown encoding {kind}")));
     };
     input.pass(2)?;
     if input.sum() == u64::from_le_bytes(*sum) { Ok(held) } else { Err(collection::malformed()) }
@@ -99,7 +99,7 @@ impl Rdb {
         let is_valkey = head.starts_with(b"VALKEY");
         let digits = str::from_utf8(&head[if is_valkey { 6 } else { 5 }..]).ok();
         let version = digits.and_then(|digits| digits.parse().ok());
-        let version = version.ok_or_else(|| garbled("its version is no number"))?;
+        let version = version.ok_or_else(|| corrupt("its version is no number"))?;
         Ok(Self { input, is_valkey, version, database: 0, is_base: false })
     }
 
@@ -110,9 +110,9 @@ impl Rdb {
 
     /// Returns the next key, or nothing where the file ends as it should.
     pub(super) fn next(&mut self) -> io::Result<Option<Entry>> {
-        let mut lives = Lives::ForEver;
+        let mut expiry = Expiry::ForEver;
         // A negative time has expired too.
-        let until = |ms: i64| Lives::Until(u64::try_from(ms).unwrap_or(0));
+        let until = |ms: i64| Expiry::Until(u64::try_from(ms).unwrap_or(0));
         loop {
             let [mark] = self.input.array()?;
             match mark {
@@ -120,9 +120,9 @@ impl Rdb {
                 0xfe => self.database = self.input.number()?,
                 0xfd => {
                     let s = i32::from_le_bytes(self.input.array()?);
-                    lives = until(i64::from(s) * 1_000);
+                    expiry = until(i64::from(s) * 1_000);
                 }
-                0xfc => lives = until(i64::from_le_bytes(self.input.array()?)),
+                0xfc => expiry = until(i64::from_le_bytes(self.input.array()?)),
                 0xfa => {
                     let (name, value) = (self.input.text()?, self.input.text()?);
                     let is_base = matches!(&name.head[..], b"aof-base" | b"aof-preamble");
@@ -131,34 +131,34 @@ impl Rdb {
                 0xf0.. => match mark_parts(mark, self.is_valkey) {
                     Some(parts) => self.pass(parts)?,
                     None => {
-                        return Err(garbled(&format!(
+                        return Err(corrupt(&format!(
                             "it has a mark {mark}, which is unknown here"
                         )));
                     }
                 },
-                kind => return self.entry(kind, lives).map(Some),
+                kind => return self.entry(kind, expiry).map(Some),
             }
         }
     }
 
-    fn entry(&mut self, kind: u8, lives: Lives) -> io::Result<Entry> {
+    fn entry(&mut self, kind: u8, expiry: Expiry) -> io::Result<Entry> {
         let key = self.input.text()?;
         let held = match kind {
-            0 => Held::String(self.input.text()?),
+            0 => Content::String(self.input.text()?),
             7 => {
                 let number = self.input.number()?;
                 self.pass(&[Module])?;
-                Held::Other(module_type(number))
+                Content::Other(module_type(number))
             }
             9 => {
                 self.pass(&[Text])?;
-                Held::Unfit("in the hash encoding of Redis 2.4".to_owned())
+                Content::Unfit("in the hash encoding of Redis 2.4".to_owned())
             }
             _ => collection::read(&mut self.input, kind, self.is_valkey)?.ok_or_else(|| {
-                garbled(&format!("it has a value of type {kind}, which is unknown here"))
+                corrupt(&format!("it has a value of type {kind}, which is unknown here"))
             })?,
         };
-        Ok(Entry { database: self.database, key, held, lives })
+        Ok(Entry { database: self.database, key, held, expiry })
     }
 
     /// Skips a value.
@@ -166,7 +166,7 @@ impl Rdb {
         parts.iter().try_for_each(|part| match part {
             Bytes(count) => self.input.pass(*count),
             Number => self.input.number().map(drop),
-            Text => self.input.pass_text(),
+            Text => self.input.skip_string(),
             Many(parts) => (0..self.input.number()?).try_for_each(|_| self.pass(parts)),
             Module => loop {
                 let piece = match self.input.number()? {
@@ -175,7 +175,7 @@ impl Rdb {
                     3 => Bytes(4),
                     4 => Bytes(8),
                     5 => Text,
-                    _ => return Err(garbled("a module's value is broken")),
+                    _ => return Err(corrupt("a module's value is broken")),
                 };
                 self.pass(&[piece])?;
             },
@@ -186,10 +186,10 @@ impl Rdb {
     fn end(&mut self) -> io::Result<()> {
         let sum = self.input.sum();
         if 5 <= self.version && ![0, sum].contains(&u64::from_le_bytes(self.input.array()?)) {
-            return Err(garbled("its checksum does not match: it is damaged"));
+            return Err(corrupt("its checksum does not match: it is damaged"));
         }
         if self.is_base || self.input.read(&mut [0])? != 0 {
-            return Err(garbled(
+            return Err(corrupt(
                 "it begins an append-only file, and lacks what was written after it",
             ));
         }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large};
 use super::connection::{Address, Answer, Connection, push};
-use super::{Entry, Held, Lives, TEXT_BYTES_MAX, Text, rdb};
+use super::{Content, Entry, Expiry, TEXT_BYTES_MAX, Text, rdb};
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::command::CommandError;
@@ -162,7 +162,7 @@ impl Server {
                 // Of pages between which there is no line the last one is enough.
                 self.pages.pop_back_if(|(before, _)| *before == lines);
                 let place = Place { run: self.run.clone(), cursor, left: self.left.clone() };
-                self.turn(&place.cursor).map_err(|error| failed(&self.name, &error))?;
+                self.scan_page(&place.cursor).map_err(|error| failed(&self.name, &error))?;
                 self.pages.push_back((lines, place));
             } else {
                 return Ok(None);
@@ -171,7 +171,7 @@ impl Server {
     }
 
     /// Scans the next page, with the types and sizes of its values.
-    fn turn(&mut self, cursor: &str) -> io::Result<()> {
+    fn scan_page(&mut self, cursor: &str) -> io::Result<()> {
         let mut scan = Vec::new();
         push(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", PAGE_KEYS]);
         self.connection.send(&scan)?;
@@ -193,7 +193,7 @@ impl Server {
             };
             if (KEY_BYTES_MAX as u64) < key.len {
                 // Its name alone rules it out.
-                self.entries.push_back(entry(key, Held::Other(String::new()), Lives::ForEver));
+                self.entries.push_back(entry(key, Content::Other(String::new()), Expiry::ForEver));
                 continue;
             }
             push(&mut questions, &[b"TYPE", &key.head]);
@@ -209,7 +209,7 @@ impl Server {
                 match &kind.head[..] {
                     b"none" => continue,
                     b"string" if TEXT_BYTES_MAX < len => {
-                        Held::String(Text { head: Vec::new(), len })
+                        Content::String(Text { head: Vec::new(), len })
                     }
                     b"string" => {
                         self.measured.push_back((key.head, Fetch::Range, len));
@@ -220,16 +220,16 @@ impl Server {
                             self.measured.push_back((key.head, Fetch::Dump, memory));
                             continue;
                         }
-                        Held::Unfit(too_large())
+                        Content::Unfit(too_large())
                     }
-                    other => Held::Other(String::from_utf8_lossy(other).into_owned()),
+                    other => Content::Other(String::from_utf8_lossy(other).into_owned()),
                 }
             } else if let Answer::Refused(said) = kind {
                 refused(&said)
             } else {
                 return Err(unexpected("TYPE"));
             };
-            self.entries.push_back(entry(key, held, Lives::ForEver));
+            self.entries.push_back(entry(key, held, Expiry::ForEver));
         }
         Ok(())
     }
@@ -260,15 +260,15 @@ impl Server {
         }
         self.connection.send(&questions)?;
         for (key, fetch) in keys {
-            if let Some((held, lives)) = self.value(fetch)? {
-                self.entries.push_back(entry(Text::whole(key), held, lives));
+            if let Some((held, expiry)) = self.value(fetch)? {
+                self.entries.push_back(entry(Text::whole(key), held, expiry));
             }
         }
         Ok(())
     }
 
     /// Takes the answers about one value. There is none if it is gone meanwhile.
-    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(Held, Lives)>> {
+    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(Content, Expiry)>> {
         let mut why = None;
         for _ in 0..3 {
             if let Answer::Refused(said) = self.connection.answer()? {
@@ -277,7 +277,7 @@ impl Server {
         }
         let answer = self.connection.answer()?;
         if let Answer::Refused(said) = answer {
-            return Ok(Some((refused(&why.unwrap_or(said)), Lives::ForEver)));
+            return Ok(Some((refused(&why.unwrap_or(said)), Expiry::ForEver)));
         }
         let bytes_max = if fetch == Fetch::Dump { COLLECTION_BYTES_MAX } else { TEXT_BYTES_MAX };
         let (Answer::List(2), value, Answer::Integer(ms)) =
@@ -286,20 +286,20 @@ impl Server {
             return Err(unexpected("EXEC"));
         };
         let held = match value {
-            Answer::Text(value) if fetch == Fetch::Range => Held::String(value),
+            Answer::Text(value) if fetch == Fetch::Range => Content::String(value),
             Answer::Text(payload) if payload.is_whole() => rdb::dumped(&payload.head)?,
-            Answer::Text(_) => Held::Unfit(too_large()),
+            Answer::Text(_) => Content::Unfit(too_large()),
             Answer::Refused(said) => refused(&said),
             Answer::Nothing => return Ok(None),
             Answer::Integer(_) | Answer::List(_) => return Err(unexpected("EXEC")),
         };
-        let lives = match u64::try_from(ms) {
+        let expiry = match u64::try_from(ms) {
             Err(_negative) if ms == -2 => return Ok(None),
-            Err(_negative) => Lives::ForEver,
-            Ok(ms) if self.life == b"PTTL" => Lives::For(ms.clamp(1, TTL_MS_MAX)),
-            Ok(ms) => Lives::Until(ms),
+            Err(_negative) => Expiry::ForEver,
+            Ok(ms) if self.life == b"PTTL" => Expiry::For(ms.clamp(1, TTL_MS_MAX)),
+            Ok(ms) => Expiry::Until(ms),
         };
-        Ok(Some((held, lives)))
+        Ok(Some((held, expiry)))
     }
 }
 
@@ -334,13 +334,13 @@ fn keys_of_database(line: &str) -> Option<(u64, u64)> {
     Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
 }
 
-fn entry(key: Text, held: Held, lives: Lives) -> Entry {
-    Entry { database: 0, key, held, lives }
+fn entry(key: Text, held: Content, expiry: Expiry) -> Entry {
+    Entry { database: 0, key, held, expiry }
 }
 
 /// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.
-fn refused(said: &str) -> Held {
-    Held::Refused(said.split(' ').next().unwrap_or_default().to_owned())
+fn refused(said: &str) -> Content {
+    Content::Refused(said.split(' ').next().unwrap_or_default().to_owned())
 }
 
 fn unexpected(command: &str) -> io::Error {

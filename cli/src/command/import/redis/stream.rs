@@ -104,9 +104,9 @@ fn group(reader: &mut Reader<'_, impl Read>, code: u8, serial: &mut u64) -> io::
 fn skip_producers(reader: &mut Reader<'_, impl Read>) -> io::Result<()> {
     reader.input.numbers::<2>()?;
     reader.repeat(|reader| {
-        reader.input.pass_text()?;
+        reader.input.skip_string()?;
         reader.repeat(|reader| {
-            reader.input.pass_text()?;
+            reader.input.skip_string()?;
             reader.input.numbers::<2>().map(drop)
         })
     })?;

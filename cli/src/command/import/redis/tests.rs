@@ -27,7 +27,7 @@ fn read(file: &[u8]) -> Read {
         std::iter::from_fn(|| dump.next()).flatten().map(|line| text(&line)).collect();
     lines.sort();
     assert!(dump.next().is_none(), "an end is an end");
-    Read { lines, left: dump.left.talk().unwrap_or_default(), broken: dump.broken }
+    Read { lines, left: dump.left.remarks().unwrap_or_default(), broken: dump.broken }
 }
 
 fn text(line: &Line) -> String {
@@ -238,7 +238,7 @@ fn a_long_list_is_resumed_and_skipped_as_a_whole() {
     let file = file("REDIS0011", &[b"\xfe\0", string, list, &b"\x01a".repeat(10_000), string]);
     let (mut source, mut part) = (Source::new(Cursor::new(file), "f").unwrap(), Vec::new());
     while source.next(&mut part).unwrap() {
-        source.passes_over |= source.read == 3;
+        source.skipping |= source.read == 3;
     }
     let part = String::from_utf8(part).unwrap();
     let lines: Vec<_> = part.lines().collect();
@@ -255,7 +255,7 @@ fn collections_of_a_server_are_read_by_dump() {
     let mut server = Server::connect(&url).unwrap();
     let line = r#"{"key":"s","type":"set","items":["1","a"],"expires_at_ms":7}"#;
     assert_eq!(lines(&mut server, 0), [line]);
-    assert!(server.left().talk().unwrap().ends_with("1 key of more than 2 GiB: huge"));
+    assert!(server.left().remarks().unwrap().ends_with("1 key of more than 2 GiB: huge"));
     drop(server);
     serving.join().unwrap();
     set[5] = b'b';
@@ -382,7 +382,7 @@ fn a_server_is_read_page_by_page_and_again_from_a_page_on() {
         read == ["{\"key\":\"a\",\"value\":\"1\"}", "{\"key\":\"b\",\"value64\":\"_w\"}", &*last]
     );
     let left = server.left().clone();
-    let said = left.talk().expect("much is left out");
+    let said = left.remarks().expect("much is left out");
     let expected = [
         "left out 3 keys of database 2",
         "left out 1 key of type ReJSON-RL: h",
