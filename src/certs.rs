@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_ca_signs_what_comes_later() {
+    fn existing_ca_signs_later_certificates() {
         let root = tempfile::tempdir().expect("a directory");
         let read = |name: &str| fs::read_to_string(root.path().join(name)).expect("it is there");
         for_test(root.path(), &["db1,10.0.0.1,::1"]).expect("a first node");

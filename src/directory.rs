@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_keeps_is_closed_to_others() {
+    fn data_directory_is_restricted_to_its_owner() {
         let root = tempfile::tempdir().expect("a directory");
         let data = root.path().join("data");
         fs::create_dir_all(data.join("log")).expect("there is room");

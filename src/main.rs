@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_misspelt_is_told_what_was_meant() {
+    fn misspelt_words_get_suggestions() {
         for (typed, meant) in [
             (&["steadfast", "clutser", "status"][..], "cluster"),
             (&["steadfast", "cluster", "statsu"], "status"),

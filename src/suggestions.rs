@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn guesses_are_told_what_it_is_called_here() {
+    fn foreign_commands_get_their_equivalents() {
         check("steadfast set k v", "steadfast put KEY VALUE");
         check("steadfast GET k", "steadfast get");
         check("steadfast SETEX k 9 v", "steadfast put KEY VALUE --ttl 60s");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hidden_is_not_offered() {
+    fn hidden_commands_are_not_suggested() {
         for typed in ["steadfast scratch", "steadfast dev-scrach", "steadfast -v"] {
             let text = told(typed);
             assert!(!text.contains("dev-scratch"), "{text}");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn no_guess_is_a_command_and_each_is_told_of_one() {
+    fn each_guess_maps_a_non_command_to_a_command() {
         let commands = command_line();
         for (guesses, meant) in COMMANDS {
             for guess in *guesses {

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_no_level_silences_nothing() {
+    fn invalid_log_level_silences_nothing() {
         for (typed, expected) in [
             ("", "info"),
             ("debug", "debug"),
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_counted_and_the_rest_goes_on() {
+    fn unwritable_lines_are_counted_and_logging_continues() {
         let output = Output::default();
         let log_writer = LogWriter::start(output.clone());
         log_writer.say(b"one\n");
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_stands_still_holds_up_nobody() {
+    fn stalled_log_reader_blocks_nobody() {
         let output = Output::default();
         let log_writer = LogWriter::start(output.clone());
         let still = output.reader.lock().expect("nobody panics");

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tool_gets_every_word_but_its_name() {
+    fn tool_gets_every_argument_but_its_name() {
         check("steadfast jepsen", Some(""));
         check("steadfast jepsen run -q --seed 1", Some("run -q --seed 1"));
         check(

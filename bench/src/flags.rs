@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_words_are_refused_before_anything_is_asked() {
+    fn bad_flags_are_rejected_before_any_request() {
         for (words, says) in [
             (&["--reads", "1.5"][..], "from 0 to 1"),
             (&["--reads", "NaN"], "from 0 to 1"),
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn words_become_a_load() {
+    fn flags_become_a_load() {
         let words = "steadfast-bench --zipf 0.99 --keys 5,000 --requests 1,000 --rate 2,500 --ttl 1m --depth 4";
         let args = Args::read(words.split(' ')).expect("good words");
         let load = args.load.load(&args.globals).expect("a load");

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn zipf_draws_each_rank_as_often_as_its_law_says() {
+    fn zipf_rank_frequencies_match_the_distribution() {
         const DRAWS: u32 = 50_000;
         for exponent in [0.5, 0.99, 1.0, 1.5] {
             let (zipf, mut random) = (Zipf::new(50, exponent), SmallRng::seed_from_u64(1));

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_says_what_a_process_takes() {
+    fn usage_is_read_from_the_os() {
         let own = i32::try_from(std::process::id()).expect("a pid");
         let usage = Usage::of(&[own, own]).expect("it is there");
         assert!(0 < usage.memory && usage.since(usage).cpu_s == 0.0);

@@ -65,7 +65,7 @@ fn bench_exits_as_scripts_expect() {
 }
 
 #[test]
-fn bench_says_what_it_measured_when_interrupted() {
+fn bench_reports_partial_results_when_interrupted() {
     let (address, asks) = serve();
     let load = format!("--endpoint {address} --reads 0 --time 1h --warm-up 0s -c 2");
     let running = bench(&load).spawn().expect("it starts");

@@ -660,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_broken_on_disk_is_hunted_with_and_without_power() {
+    fn disk_mutants_run_with_and_without_power_cuts() {
         for missed in MATRIX.iter().filter(|cell| cell.expected == Expected::Missed) {
             let twin = MATRIX.iter().find(|cell| {
                 cell.mutant == missed.mutant && matches!(cell.expected, Expected::Caught(_))
@@ -685,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_nodes_are_checked_by_what_their_run_was_asked_for() {
+    fn control_run_is_checked_against_its_options() {
         let dir = tempfile::tempdir().expect("there is room for a folder");
         let mut lines = String::new();
         for index in 0..200 {

@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_needs_nothing_from_elsewhere_and_shows_what_is_wrong() {
+    fn report_is_self_contained_and_shows_violations() {
         let history = history(&[
             r#""process":1,"type":"invoke","f":"write","key":"<k>","value":7"#,
             r#""process":1,"type":"ok","f":"write","key":"<k>","value":7,"shard":1,"term":"5.2""#,
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_says_which_run_it_is_of() {
+    fn report_identifies_its_run() {
         let history = history(&[]);
         let run = serde_json::json!({
             "options": {

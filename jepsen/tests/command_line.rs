@@ -14,7 +14,7 @@ fn run(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn options_of_all_commands_are_taken_and_guesses_told() {
+fn global_options_are_accepted_and_flags_suggested() {
     let help = run(&["run", "--help"]);
     let said = String::from_utf8_lossy(&help.stdout);
     assert!(help.status.success() && said.contains("Usage: steadfast jepsen run"), "{said}");
@@ -31,7 +31,7 @@ fn options_of_all_commands_are_taken_and_guesses_told() {
 }
 
 #[test]
-fn what_does_not_exist_is_answered_with_what_does() {
+fn unknown_names_get_the_valid_ones_listed() {
     for (arguments, words) in [
         (["run", "--workload", "shop"], ["register", "bank"]),
         (["run", "--nemesis", "kill,flood"], ["flood", "power-cut-all"]),

@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_misspelt_is_told_what_was_meant() {
+    fn misspelt_settings_get_suggestions() {
         let said = |name: &str, is_node| unknown([(name.into(), "x".into())].into_iter(), is_node);
         let one = |name: &str| said(name, false);
         assert!(one("STEADFAST_ENDPOINT")[0].contains("mean STEADFAST_ENDPOINTS?"));

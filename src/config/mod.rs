@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn truth_has_many_words() {
+    fn booleans_accept_the_usual_spellings() {
         for (word, expected) in
             [("1", true), ("yes", true), ("True", true), ("ON", true), ("0", false), ("no", false)]
         {

@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_does_not_come_is_given_up_at_the_deadline() {
+    async fn missing_body_times_out_at_the_deadline() {
         let started = Instant::now();
         assert_eq!(read_chunks(&[60], true).await, Err((408, "body-timeout".to_owned())));
         assert_eq!(started.elapsed().as_secs(), 5);

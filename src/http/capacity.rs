@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_was_idle_longest_makes_room() {
+    async fn longest_idle_client_is_evicted() {
         let capacity = small();
         let mut connections = Vec::new();
         for _ in 0..3 {
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_for_a_place_gets_that_of_an_idle_client() {
+    async fn waiting_client_gets_an_idle_clients_slot() {
         let capacity = small();
         let mut connections = Vec::new();
         for _ in 0..SPARE + 3 {

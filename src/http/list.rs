@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_fails_leaves_nothing_in_doubt() {
+    fn failed_list_has_no_unknown_outcome() {
         let status = Status {
             member: None,
             stopping: false,

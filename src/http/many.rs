@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_its_place() {
+    fn errors_name_their_position() {
         let problem = operations(br#"{"ops": [{"get": {"key": "a"}}, {"put": {"key": "a"}}]}"#);
         let problem = problem.expect_err("no value");
         assert!(problem.detail.starts_with("ops[1].put: "), "{}", problem.detail);
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_taken_once() {
+    fn value_budget_is_spent_once() {
         let values = Values::new(Capacity::new(None, crate::memory::Memory::new(None)).values());
         assert!(values.take(VALUES_BYTES_MAX - 4));
         assert!(!values.take(5));

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_system_says_what_the_process_uses() {
+    fn process_metrics_come_from_the_os() {
         let text = Metrics::new().expose("", &ProcessGauges::default(), Format::Prometheus);
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -224,7 +224,7 @@ mod tests {
     use axum::http::StatusCode;
 
     #[test]
-    fn a_time_is_told_in_milliseconds_with_three_places() {
+    fn timing_is_in_milliseconds_with_three_decimals() {
         for (us, text) in [(0, "0.000"), (1_234, "1.234"), (30_000_050, "30000.050")] {
             assert_eq!(timing(Duration::from_micros(us), None), format!("total;dur={text}"));
         }

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_its_place() {
+    fn errors_name_their_position() {
         refused_with(r#"{"get": {}}"#, 400, "bad-key", "then[3].get: key is missing");
         refused_with(r#"{"get": {"key": ""}}"#, 400, "bad-key", "then[3].get: the key is empty");
         refused_with(
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_is_text_where_it_is_text() {
+    fn utf8_values_are_returned_as_text() {
         let text = found(b"v", Revision(7), None);
         assert_eq!((text.value.as_deref(), text.value64), (Some("v"), None));
         let bytes = found(b"\xff", Revision(7), Some(3));

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_without_parameters_says_so() {
+    fn route_without_parameters_rejects_any() {
         let uri: Uri = "/livez?verbose".parse().expect("a target");
         let problem = Query::parse(&uri, &[]).expect_err("nothing is known");
         assert_eq!(problem.hint.as_deref(), Some("this request takes no parameters"));

@@ -65,7 +65,7 @@ async fn greet(from: &dyn Net, to: &dyn Net) -> io::Result<[u8; 5]> {
 }
 
 #[tokio::test]
-async fn nodes_believe_nodes_of_their_ca_alone() {
+async fn nodes_trust_only_nodes_of_their_ca() {
     let (own, other) = (made(), made());
     let net = |settings| TlsNet(Tls::load(settings).expect("good files"));
     let node = net(of(own.path()));

@@ -584,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_ends_when_it_is_told_to() {
+    fn load_ends_when_interrupted() {
         let (target, _) = serve(Quirk::None);
         let endless = Load { length: Length::Requests(u64::MAX), reads: 0.0, ..load() };
         let stop = AtomicBool::new(false);

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_gets_whole_json_in_base64() {
+    fn etcd_requests_are_json_with_base64() {
         for value_bytes in [1, 9, 11, 12, 13, 256] {
             let wire = wire(Protocol::Etcd, value_bytes);
             let request = asked(&wire, 1_234_567_890, true);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn the_right_value_is_told_from_any_other() {
+    fn wrong_values_are_detected() {
         for protocol in ALL {
             for value_bytes in [1, 12, 300] {
                 let wire = wire(protocol, value_bytes);

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_number_is_refused() {
+    fn invalid_numbers_are_rejected() {
         for text in ["1.5", "true", "null", "\"x\"", "\"\"", "[]", "9223372036854775808"] {
             assert!(serde_json::from_str::<Exact<i64>>(text).is_err(), "{text}");
         }

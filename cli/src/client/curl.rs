@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_does_what_the_request_does() {
+    fn curl_command_matches_the_request() {
         let url = "'http://a:1/v1/kv/k?ttl=1s'";
         let get = Call::new(Method::GET, String::new());
         check(&get, &format!("curl -i TOKEN {url}"));

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_says_to_programs_is_said_to_people() {
+    fn redis_errors_are_reworded_for_the_shell() {
         for (code, detail, expected) in [
             ("bad-command", "ERR unknown command 'GTE'", "unknown command 'GTE'"),
             ("command-failed", "ERR no such key", "Nothing was changed: no such key"),

@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn an_export_goes_on_after_its_last_whole_cursor() {
+    fn export_resumes_after_its_last_complete_cursor() {
         let page = "{\"key\":\"a\",\"value\":\"1\"}\n{\"cursor\":\"1.AQ\"}\n";
         let bytes = (MANIFEST.len() + page.len()) as u64;
         let at = Begun::At { bytes, cursor: "1.AQ".to_owned(), keys: 1 };
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_written_as_they_come_but_for_a_second_manifest() {
+    fn sink_writes_chunks_and_skips_a_second_manifest() {
         let memory = Memory::default();
         let mut sink = Sink { skip: 1, keys: 5, ..Sink::new(Box::new(memory.clone())) };
         let text =

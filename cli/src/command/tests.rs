@@ -56,7 +56,7 @@ fn a_wait_may_be_longer_than_a_request() {
 }
 
 #[test]
-fn placement_takes_what_changes_of_nodes_take() {
+fn placement_takes_the_options_of_node_changes() {
     for words in ["placement pause --yes", "placement resume -y --dry-run --reason done"] {
         typed(words).expect(words);
     }
@@ -72,7 +72,7 @@ fn a_value_may_begin_with_a_dash_if_that_is_meant() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused() {
+fn invalid_arguments_are_rejected() {
     for words in [
         "get",
         "get a b",
@@ -135,7 +135,7 @@ fn what_cannot_be_meant_is_refused() {
 }
 
 #[test]
-fn what_is_no_number_is_told_what_numbers_there_are() {
+fn bad_number_error_names_the_valid_range() {
     for words in ["incr a x", "incr a 9223372036854775808", "incr a --max 1.5"] {
         let error = typed(words).expect_err(words).to_string();
         assert!(error.contains("from -9223372036854775808 to 9223372036854775807"), "{error}");

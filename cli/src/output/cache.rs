@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nodes_say_is_summed_up() {
+    fn node_statistics_are_summed() {
         let view = |hits, memory_bytes| CacheView {
             policy: "allkeys-lfu".to_owned(),
             memory_bytes,
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_stand_out_are_those_of_all_nodes() {
+    fn top_keys_are_merged_from_all_nodes() {
         let top = |name: &str, bytes, uses| TopKeys {
             keys: vec![TopKey { key: Some(name.to_owned()), key64: None, bytes, uses }],
         };

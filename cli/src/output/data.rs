@@ -456,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_is_counted_and_named_in_bounds() {
+    fn skipped_keys_are_counted_and_named_within_limits() {
         let mut left = SkippedKeys::default();
         assert_eq!((left.is_empty(), left.remarks()), (true, None));
         left.add("of type hash", b"a\x1b\xff");

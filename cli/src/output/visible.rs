@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_shown_and_what_terminals_obey_is_escaped() {
+    fn control_characters_are_escaped_and_letters_are_not() {
         let letters = "gr\u{fc}n \u{65e5}\u{672c} \u{1f469}\u{200d}\u{1f680} \\";
         assert_eq!(line(letters.as_bytes()), letters);
         assert_eq!(text(letters.as_bytes()), letters);

@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_earlier_does_not_outlive_a_judging_that_fails() {
+    fn failed_check_removes_earlier_results() {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let put = |name: &str, text: &str| {
             fs::write(dir.path().join(name), text).expect("there is room for a file");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_run_saw_counts_when_it_is_checked_again() {
+    fn recheck_includes_the_runs_outcome() {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let exits = |outcome: &Outcome| {
             let run = serde_json::json!({ "options": {}, "outcome": outcome }).to_string();
@@ -330,7 +330,7 @@ mod tests {
 
     /// Bug 1 of the track record: no answer was wrong, and yet the run was not right.
     #[test]
-    fn what_is_kept_of_a_bug_is_checked_as_it_was_found() {
+    fn stored_bug_gets_its_original_verdict() {
         let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/bugs/1-condemned-after-a-stall");
         let dir = tempfile::tempdir().expect("there is room for a folder");
         for name in [folder::HISTORY, folder::SETTINGS, folder::RUN] {

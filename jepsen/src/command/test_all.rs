@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_machine_cannot_do_is_named_and_forgiven_in_ci_alone() {
+    fn unsupported_faults_are_named_and_tolerated_only_in_ci() {
         let skipped = || ran("skipped", Exit::Done, &["power-cut"]);
         let cells = || vec![ran("valid", Exit::Done, &[]), skipped()];
         let ci = Summary::of("ci".to_owned(), 1, true, cells());

@@ -401,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_gone_is_counted() {
+    fn lost_bytes_are_counted() {
         let file = |name: &str, blocks: &[u64]| (PathBuf::from(name), blocks.to_vec());
         let before = Contents([file("a", &[1, 2, 3]), file("x/canary", &[4, 5])].into());
         let after = Contents([file("a", &[1, 9]), file("b", &[7])].into());
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bit_flips_in_the_part_that_is_meant() {
+    fn one_bit_flips_in_the_chosen_part() {
         let blocks =
             |from: usize, bytes: usize| from * BLOCK_BYTES + 88..from * BLOCK_BYTES + 88 + bytes;
         for seed in 0..50 {

@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_holds_one_way_and_healing_delivers() {
+    async fn cut_holds_one_direction_and_heal_delivers() {
         let target = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it listens");

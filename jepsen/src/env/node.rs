@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_left_is_told_from_one_that_fails() {
+    fn removed_node_is_distinguished_from_a_failed_one() {
         let left =
             "ERROR this node must not go on and has stopped: n4 was taken off the cluster's map; x";
         assert!(logged_removal(&format!("--- start\nINFO it starts\n{left}\n")));

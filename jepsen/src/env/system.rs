@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_listed_is_undone_and_the_list_goes() {
+    fn ledger_is_undone_and_deleted() {
         let folder = folder("ledger-undo");
         let mut ledger = Ledger::begin(&folder, "r").expect("a ledger");
         let (mut child, process) = victim();
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_lives_is_left_alone_and_one_that_died_is_healed() {
+    fn cleanup_skips_live_runs_and_undoes_dead_ones() {
         let folder = folder("ledger-heal");
         let alive = Ledger::begin(&folder, "alive").expect("a ledger");
         let (mut child, process) = victim();
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn what_remains_is_named() {
+    fn leftovers_are_reported() {
         let (mut child, process) = victim();
         let made = HostChange::Process(process);
         assert!(made.remains().is_some());

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_read_by_what_is_done() {
+    fn value_is_interpreted_by_its_function() {
         let cases = [
             (r#""f":"read","value":null"#, Value::Null),
             (r#""f":"read","value":7"#, Value::One(7)),
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_recorded_is_read_back() {
+    fn recorded_history_is_read_back() {
         let directory = directory();
         let path = directory.path().join("history.jsonl");
         let recorder = Recorder::create(&path).expect("a new file");
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_last_line_is_cut_and_said() {
+    fn unfinished_last_line_is_dropped_and_reported() {
         let directory = directory();
         let whole = line(0, 1, INVOKE);
         let history = read(&written(&directory, &format!("{whole}{{\"index\":1,"))).expect("cut");

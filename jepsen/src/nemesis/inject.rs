@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_must_not_go_on_is_told_from_one_that_fails() {
+    fn refusal_to_start_is_distinguished_from_a_failure() {
         let log = "2026 INFO it starts\n2026 WARN a snapshot is read again\nError: the log in /d is damaged: x\n";
         let said = complaints(log);
         assert_eq!(said.len(), 2, "{said:?}");

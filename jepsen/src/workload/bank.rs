@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_counts_on_what_was_seen() {
+    fn transfer_expects_the_accounts_last_seen() {
         let from = Account { account: 0, balance: 95, by: 17, revision: 8 };
         let changes = [Change { from, to: Account { balance: 90, by: 20, ..from } }];
         let sent = |by_value| serde_json::json!(request("b", &changes, by_value));
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_is_read_by_its_place() {
+    fn accounts_are_parsed_by_position() {
         let answer = r#"{"succeeded":false,"results":[
     {"get":{"found":true,"value":"95.17","revision":"8"}}, {"get":{"found":false}},
     {"get":{"found":true,"value":"-5.18","revision":"9"}},

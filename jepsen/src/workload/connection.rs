@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_mean_what_the_contract_says() {
+    fn statuses_are_classified_by_the_contract() {
         for status in [400, 404, 408, 409, 412, 413, 421, 429, 503, 507] {
             check(problem(status, Outcome::NotApplied), Kind::Fail);
         }
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_not_believed_where_it_claims_more_than_its_status() {
+    fn body_that_contradicts_its_status_is_not_trusted() {
         check(problem(504, Outcome::NotApplied), Kind::Info);
         check(problem(500, Outcome::NotApplied), Kind::Info);
         check(problem(503, Outcome::Unknown), Kind::Info);
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_sent_was_not_done_and_what_was_may_have_been() {
+    fn unsent_write_fails_and_sent_write_is_indeterminate() {
         let endpoint = "http://127.0.0.1:7301".to_owned();
         let why = "reset".to_owned();
         let tried = vec![(endpoint.clone(), "refused".to_owned())];

@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_once_they_are_whole() {
+    fn replies_are_parsed_once_complete() {
         let whole = b"*3\r\n$-1\r\n$4\r\na\r\nb\r\n:-7\r\n-MOVED 7 a:1\r\n";
         let list = [Word::Nil, Word::Text("a\r\nb".to_owned()), Word::Number(-7)];
         let first = whole.len() - 14;
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_says_whether_anything_was_applied() {
+    async fn errors_are_classified_as_fail_or_info() {
         let done = increment(":7\r\n").await.expect("it was done");
         assert_eq!(done.answer.value, Value::One(7));
         let moved = increment("-MOVED 7 127.0.0.1:7602\r\n").await.expect_err("elsewhere");

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_body_must_be_said_to_be_json() {
+    fn body_must_be_declared_as_json() {
         let check = |media: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             media.map(|media| headers.insert(CONTENT_TYPE, media.parse().expect("a media type")));

@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_state_they_leave() {
+    fn rejections_report_the_resulting_state() {
         for (error, status, code, outcome, retry) in [
             (ChangeError::NoCluster, 503, "no-cluster", Outcome::NotApplied, Retry::Safe),
             (
@@ -589,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_so_already_is_a_plan_without_changes() {
+    fn change_already_in_effect_has_an_empty_plan() {
         let already =
             Already { at: Epoch(9), why: "n1 is drained already".into(), operation: None };
         let plan = serde_json::to_value(of_already(&already)).expect("JSON");
@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_says_who_asked_and_why() {
+    fn history_records_requester_and_reason() {
         let addresses = Addresses { peer: "d:7401".to_owned(), http: String::new() };
         let request = Requested::Replace { node: NodeId(2), addresses, zone: String::new() };
         let mut progress = Progress {

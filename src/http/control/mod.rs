@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_set_moves_its_bounds_and_the_documents_name_each() {
+    fn limits_follow_settings_and_are_all_documented() {
         let set = Settings {
             memory_bytes_max: Some(5 << 20),
             segments_max: 3,

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn other_failures_say_what_state_they_leave() {
+    fn other_failures_report_the_resulting_state() {
         let unknown = transfer_error(&TransferError::NoShard { shard: SHARD });
         assert_eq!(told(&unknown), (404, "no-such-shard"));
         let unknown = transfer_error(&TransferError::NoNode { node: NodeId(9) });

@@ -190,7 +190,7 @@ mod tests {
     use steadfast_raft::types::{ClusterId, Epoch, GroupId, ReplicaId, ShardId, Term};
 
     #[test]
-    fn a_view_says_what_the_node_knows() {
+    fn view_reflects_the_nodes_status() {
         let term = Term { number: 5, leader: ReplicaId::new(NodeId(2), 1) };
         let at = |index| Some(LogPosition { term, index });
         let status = Status {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_node_only_what_it_told_is_known() {
+    fn peer_view_holds_only_what_the_peer_reported() {
         let heard = NodeStatus {
             node: NodeId(2),
             phase: NodePhase::Draining,
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_to_a_shard_says_where_it_is() {
+    fn shard_route_names_its_location() {
         let slot = |number| steadfast_raft::types::Slot::new(number).expect("a slot");
         let routing = Routing {
             cluster: Some(ClusterId(0xabc)),

@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_waited_for_is_not_kept() {
+    fn long_poll_response_is_not_cached() {
         let response = waited(read_answer(found(None)), &Versions::default());
         check(&response, 200, &[&["cache-control: no-store"], &VALUE[1..]].concat());
     }
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_answer_says_how_old_it_is() {
+    fn stale_response_reports_its_age() {
         let staleness = std::time::Duration::from_millis(37);
         for (guarantee, name, age) in [
             (Guarantee::Linearizable, "linearizable", None),
@@ -607,7 +607,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_counted_is_a_conflict_with_a_code() {
+    async fn failed_increment_is_a_conflict_with_a_code() {
         for (why, code) in [
             (Uncounted::NotANumber, "not-a-number"),
             (Uncounted::PastBound { current: 7 }, "past-bound"),
@@ -623,7 +623,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_number_at_its_bound_says_when_it_begins_anew() {
+    async fn counter_at_its_bound_reports_when_it_resets() {
         let past = Uncounted::PastBound { current: 7 };
         let why = Obstacle::Uncounted(past);
         let aborted = WriteResult::Aborted(Aborted { succeeded: true, step: 0, why });

@@ -118,7 +118,7 @@ mod tests {
 
     /// `unknown` tells the client to read before retrying.
     #[test]
-    fn only_errors_that_scripts_return_leave_doubt() {
+    fn only_script_errors_have_an_unknown_outcome() {
         let outcome = |output| word(&output).expect_err("it is an error").outcome;
         let why = || "ERR a".to_owned();
         assert_eq!(outcome(Output::Failed(why())), Outcome::NotApplied);

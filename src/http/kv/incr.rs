@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_can_be_said_as_numbers_or_as_strings() {
+    fn fields_accept_numbers_or_strings() {
         let ttl = TtlMs(60_000);
         let full = Increment { by: -5, initial: 10, min: Some(0), max: Some(i64::MAX), ..hits() };
         assert_eq!(

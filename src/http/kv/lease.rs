@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_fetched_before_a_deletion_is_refused() {
+    fn value_fetched_before_a_delete_is_rejected() {
         with_node(1, async |node| {
             let lease = request_lease(&node, "page", [0, 0]).await.lease.expect("nobody else asks");
             let (next, deleted) = tokio::join!(request_lease(&node, "page", [0, 0]), async {

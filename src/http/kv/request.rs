@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_known_and_said_once() {
+    fn unknown_or_repeated_parameters_are_rejected() {
         let problem = refused_with(&["GET /v1/kv/a?ttl=1s"], 400, "unknown-parameter");
         assert!(problem.detail.contains("\"ttl\""), "{}", problem.detail);
         assert_eq!(
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_is_what_was_asked_for_or_an_error() {
+    fn consistency_is_as_requested_or_an_error() {
         let asked = |query: &str| match parse(&[&format!("GET /v1/kv/a{query}")])
             .expect("good input")
             .operation
@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_stored_as_something_else_is_refused() {
+    fn bodies_that_would_be_stored_wrongly_are_rejected() {
         refused_with(&["PUT /v1/kv/a", "Content-Range:bytes 2-3/10"], 400, "part-of-a-value");
         for encoded in ["gzip", "identity, br", "aws-chunked"] {
             let encoded = format!("Content-Encoding:{encoded}");
@@ -654,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_that_say_they_are_too_long_are_refused_unread() {
+    fn declared_oversize_bodies_are_rejected_unread() {
         let length = |bytes: usize| format!("Content-Length:{bytes}");
         assert!(parse(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX)]).is_ok());
         refused_with(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX + 1)], 413, "too-large");

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_of_each_operation_is_said() {
+    fn each_operation_has_its_result() {
         let deadline = Some(LogTime(1_500));
         let value = Value::try_from(Bytes::from_static(b"v")).expect("short");
         let transacted = Transacted {

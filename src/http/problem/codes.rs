@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_says_of_each_what_it_means_and_what_to_do() {
+    fn troubleshooting_page_lists_every_code() {
         let row = |code: &Code| {
             let statuses: Vec<_> = code.statuses.iter().map(u16::to_string).collect();
             let (name, statuses) = (code.name, statuses.join(", "));

@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_in_doubt_is_unknown_and_must_not_be_sent_again() {
+    fn unknown_write_outcome_is_not_retryable() {
         for (unknown, http_status) in unknown_outcomes() {
             let problem =
                 request_error(&RequestError::Unknown(unknown), RequestKind::Write, &status());
@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_is_not_founded_says_whether_to_try_again() {
+    fn failed_bootstrap_reports_whether_to_retry() {
         let check = |error: InitError, http_status: u16, outcome: Outcome, retry: Retry| {
             let problem = init_error(&error);
             assert_eq!(problem.status, http_status);
@@ -622,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn problems_are_what_the_contract_says() {
+    fn problems_match_the_contract() {
         let problem = refused(400, "bad-ttl", "Title", "detail", "hint");
         let json = serde_json::to_value(&*problem).expect("JSON");
         let expected = serde_json::json!({

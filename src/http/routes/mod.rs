@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_method_is_told_the_right_ones() {
+    fn wrong_method_gets_the_allowed_ones() {
         let refused = |path| {
             let response = refusal(&Method::PATCH, &Uri::from_static(path));
             (response.status().as_u16(), response.headers().get(ALLOW).cloned())

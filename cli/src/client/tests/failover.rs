@@ -27,7 +27,7 @@ fn impatient(endpoints: &[&str]) -> Client {
 }
 
 #[tokio::test]
-async fn a_node_that_stands_still_or_cannot_be_reached_is_passed_over() {
+async fn client_fails_over_from_frozen_or_unreachable_nodes() {
     let (still, _listener) = frozen().await;
     let (nowhere, _other, _first) = unanswered().await;
     let up = node(STORED).await;

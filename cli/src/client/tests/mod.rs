@@ -135,7 +135,7 @@ async fn the_port_for_peers_is_recognised() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_refuses_the_connection_is_passed_over() {
+async fn client_fails_over_when_a_connection_is_refused() {
     let (down, up) = (nobody().await, node(STORED).await);
     let stored = put(&client(&[&down, &up.endpoint])).await.expect("the second one answers");
     assert!(stored.created);
@@ -144,7 +144,7 @@ async fn an_endpoint_that_refuses_the_connection_is_passed_over() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_is_passed_over_unless_all_are() {
+async fn client_skips_nodes_without_a_cluster_unless_all_lack_one() {
     let new = node(problem("503 Service Unavailable", "no-cluster", "not_applied")).await;
     let member = node(STORED).await;
     put(&client(&[&new.endpoint, &member.endpoint])).await.expect("the second one answers");
@@ -211,7 +211,7 @@ async fn a_redirect_that_leads_nowhere_was_not_applied() {
 }
 
 #[tokio::test]
-async fn nobody_there_means_not_applied() {
+async fn no_reachable_node_means_not_applied() {
     let (one, two) = (nobody().await, nobody().await);
     let error = client(&[&one, &two]).delete(b"k", &Condition::Always).await;
     let error = error.expect_err("nobody listens");
@@ -240,7 +240,7 @@ async fn a_missing_key_is_an_answer() {
 }
 
 #[tokio::test]
-async fn other_servers_are_not_believed() {
+async fn responses_of_other_servers_are_rejected() {
     let other = node("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await;
     let client = client(&[&other.endpoint]);
     let error = put(&client).await;
@@ -323,7 +323,7 @@ async fn a_snapshot_names_the_shard_in_the_path() {
 }
 
 #[tokio::test]
-async fn what_a_shard_refuses_has_its_exit_code() {
+async fn shard_errors_have_their_exit_codes() {
     for (status, code, exit) in [
         ("404 Not Found", "no-such-shard", Exit::NotFound),
         ("404 Not Found", "no-such-node", Exit::NotFound),
@@ -377,7 +377,7 @@ async fn a_time_to_live_is_a_duration() {
 }
 
 #[test]
-fn all_errors_convert_and_say_what_to_do() {
+fn all_errors_convert_and_give_advice() {
     fn fails(how: u32) -> Result<(), Error> {
         match how {
             0 => drop(Client::new(&["x".to_owned()], None)?),

@@ -77,7 +77,7 @@ async fn a_request_goes_straight_to_the_leader() {
 }
 
 #[tokio::test]
-async fn an_answer_says_who_leads() {
+async fn router_learns_the_leader_from_a_response() {
     let pair = pair(1, led_by(2), led_by(2)).await;
     put(&pair.client).await.expect("the first node forwards it");
     put(&pair.client).await.expect("the leader stores it");
@@ -114,17 +114,17 @@ async fn client_repeats_reads_but_no_write_that_may_be_applied() {
 }
 
 #[tokio::test]
-async fn the_table_is_read_anew_when_the_map_has_changed() {
-    the_table_is_read_anew_after("steadfast-map-epoch: 2").await;
+async fn table_is_refreshed_when_the_map_changes() {
+    table_is_refreshed_after("steadfast-map-epoch: 2").await;
 }
 
 #[tokio::test]
-async fn the_table_is_read_anew_when_it_lacks_the_leader() {
-    the_table_is_read_anew_after("steadfast-leader: 3").await;
+async fn table_is_refreshed_when_it_lacks_the_leader() {
+    table_is_refreshed_after("steadfast-leader: 3").await;
 }
 
 /// Has the leader answer as the table says at first, and then with this header.
-async fn the_table_is_read_anew_after(header: &str) {
+async fn table_is_refreshed_after(header: &str) {
     let first = AtomicBool::new(true);
     let as_said = led_by(1)();
     let moved = as_said.replace("steadfast-leader: 1", header);

@@ -216,7 +216,7 @@ async fn after_a_request_that_failed_no_more_are_sent() {
 }
 
 #[tokio::test]
-async fn values_that_found_no_room_are_asked_for_again() {
+async fn values_that_did_not_fit_are_requested_again() {
     // Each answer has room for two.
     let script: Script = Box::new(|body| {
         let items = body["keys64"].as_array().expect("keys");
@@ -236,7 +236,7 @@ async fn values_that_found_no_room_are_asked_for_again() {
 }
 
 #[tokio::test]
-async fn an_old_table_is_read_anew() {
+async fn old_table_is_refreshed() {
     let (_nodes, client, tables) = halves(answers(1), answers(2)).await;
     let ask =
         async || client.mget(&keys(&[LOW]), Consistency::Linearizable).await.expect("an answer");

@@ -166,7 +166,7 @@ fn a_voter_does_not_count_once_a_try_to_reach_it_has_failed() {
 }
 
 #[test]
-fn who_has_not_joined_yet_is_missed_by_nobody() {
+fn node_that_has_not_joined_does_not_count_as_down() {
     let mut views = [1, 2].map(|node| view(node, Role::Follower, &[1, 2]));
     views[0] = view(1, Role::Leader, &[2]);
     for view in &mut views {
@@ -178,7 +178,7 @@ fn who_has_not_joined_yet_is_missed_by_nobody() {
 }
 
 #[test]
-fn the_newest_map_says_how_nodes_stand() {
+fn node_phases_come_from_the_newest_map() {
     let (mut old, mut new) = (view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3]));
     (old.map_version, old.paused) = (40, true);
     old.nodes[2].state = NodeState::Draining;
@@ -240,7 +240,7 @@ fn of_two_leaders_the_newer_counts() {
 }
 
 #[test]
-fn what_a_node_says_of_itself_is_shown() {
+fn status_shows_a_nodes_own_report() {
     let mut late = view(3, Role::Follower, &[1, 2]);
     late.unready = Some("catching up".to_owned());
     late.shards[0].applied = None;

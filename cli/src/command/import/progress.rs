@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interrupted_import_goes_on_if_all_is_as_it_was() {
+    fn import_resumes_only_if_nothing_changed() {
         let folder = std::env::temp_dir().join(format!("steadfast-import-{}", std::process::id()));
         fs::create_dir_all(&folder).expect("a temporary directory");
         let path = folder.join("f.ndjson");

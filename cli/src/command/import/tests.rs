@@ -69,7 +69,7 @@ fn packed(bytes: &[u8]) -> Vec<u8> {
 const AB: &str = "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"x,\\ny\"}\n";
 
 #[test]
-fn objects_are_read_however_they_stand_in_the_file() {
+fn objects_are_read_in_any_layout() {
     reads(AB, AB);
     reads(&AB.replace('\n', "\r\n"), AB);
     reads(&AB.replace('\n', "\r"), AB);
@@ -142,7 +142,7 @@ fn tables_are_read_as_spreadsheets_and_people_write_them() {
 }
 
 #[test]
-fn what_is_no_text_is_told_from_it() {
+fn binary_files_are_detected() {
     for (bytes, words) in [
         (&b""[..], "empty"),
         (b" \r\n", "empty"),

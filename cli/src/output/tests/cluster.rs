@@ -133,7 +133,7 @@ fn topology_is_prettier_where_that_can_be_shown() {
 }
 
 #[test]
-fn status_says_what_goes_on_and_what_holds_and_how_to_undo_it() {
+fn status_shows_notices_and_how_to_undo_them() {
     let mut view = view(1, 1);
     view.paused = true;
     view.nodes[1].state = NodeState::Draining;
@@ -202,7 +202,7 @@ fn nodes_say_how_many_shards_they_lead() {
 }
 
 #[test]
-fn a_shard_shows_each_replica_by_its_own_word() {
+fn shard_shows_each_replicas_own_report() {
     let shard = report(&[1, 2], 2).shards.swap_remove(1);
     let text = text(&Output::Shard(shard), PIPE);
     assert!(text.starts_with("shard s1: led by n2, term 5.2, 2/3 voters up\n"), "{text}");
@@ -214,7 +214,7 @@ fn a_shard_shows_each_replica_by_its_own_word() {
 }
 
 #[test]
-fn a_wait_that_was_in_vain_says_what_is_missing() {
+fn timed_out_wait_reports_what_is_missing() {
     let waited = |goal, nodes: &[u32]| Output::Waited {
         goal,
         waited: Duration::from_millis(2_345),
@@ -235,7 +235,7 @@ fn a_wait_that_was_in_vain_says_what_is_missing() {
 }
 
 #[test]
-fn nobody_there_has_exit_codes_of_its_own() {
+fn unreachable_cluster_has_its_own_exit_codes() {
     assert_eq!(Output::Topology(report(&[], 0)).exit(), Exit::Unavailable);
     let waited = Output::Waited {
         goal: Goal::Leader,

@@ -45,7 +45,7 @@ fn operation(kind: Kind, state: State) -> Operation {
 }
 
 #[test]
-fn a_plan_shows_where_each_shard_goes_and_what_it_can_lose() {
+fn plan_shows_shard_moves_and_fault_tolerance() {
     let change = PlannedChange {
         shard: 3,
         from: vec![1, 2, 4],
@@ -70,7 +70,7 @@ warning: n2 is down
 }
 
 #[test]
-fn a_plan_that_is_refused_says_why_and_what_works_instead() {
+fn rejected_plan_shows_reason_and_alternative() {
     let blocked = |shard, why: &str| Blocked { shard, why: why.to_owned() };
     let blocked = vec![
         blocked(0, "it needs 3 nodes, and 2 would be left"),
@@ -88,7 +88,7 @@ instead: steadfast node add PEER_HOST:PORT
 }
 
 #[test]
-fn an_operation_is_told_by_how_it_stands() {
+fn operation_is_described_by_its_state() {
     for (kind, state, waited, says, exit) in [
         (Kind::Add, State::Done, true, "n4 has joined (5 changes in 12.3s)\n", Exit::Done),
         (Kind::Add, State::Running, false, "n4 is joining\n", Exit::Done),
@@ -108,7 +108,7 @@ fn an_operation_is_told_by_how_it_stands() {
 }
 
 #[test]
-fn who_stops_waiting_is_told_how_to_go_on() {
+fn interrupted_wait_shows_how_to_resume() {
     let waited = |operation| Output::Membership(Membership::Asked { operation, waited: true });
     let left = waited(operation(Kind::Add, State::Running)).remarks().expect("it says how");
     assert_eq!(
@@ -134,7 +134,7 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
 }
 
 #[test]
-fn what_is_so_already_is_no_error() {
+fn change_already_in_effect_is_no_error() {
     let already = Already { why: "n4 is drained already".to_owned(), operation: None };
     let output = Output::Membership(Membership::Already(already.clone()));
     assert_eq!((table(&output).as_str(), output.exit()), ("n4 is drained already\n", Exit::Done));

@@ -56,7 +56,7 @@ fn a_value_is_printed_byte_for_byte() {
 }
 
 #[test]
-fn a_terminal_shows_text_and_obeys_no_value() {
+fn terminal_output_escapes_control_characters() {
     let value = "gr\u{fc}n\u{1b}[31m\r\n\u{9b}2J".as_bytes();
     let shown = "gr\u{fc}n\\x1b[31m\r\n\\u{9b}2J\n".as_bytes();
     let output = read(value, false);
@@ -97,7 +97,7 @@ fn raw_values_of_many_keys_are_their_bytes() {
 }
 
 #[test]
-fn what_an_operation_answers_is_printed_part_by_part() {
+fn command_reply_is_printed_part_by_part() {
     let text = |text: &str| Word::Text(text.to_owned());
     let check = |result: Word, pipe: &[u8], terminal: &[u8], raw: &[u8], exit| {
         let output = Output::Data(Data::Commanded(Commanded { result, facts: facts() }));
@@ -165,7 +165,7 @@ fn writes_print_the_new_version() {
 }
 
 #[test]
-fn meta_says_where_an_answer_comes_from() {
+fn meta_shows_the_response_metadata() {
     let text = String::from_utf8(printed(&read(b"v", true), Format::Table, PIPE)).expect("text");
     for (name, value) in
         [("etag", "\"7\""), ("answered by", "n3"), ("leader", "n2"), ("term", "5.2")]

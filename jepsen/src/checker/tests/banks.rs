@@ -103,7 +103,7 @@ fn money_stays() {
 }
 
 #[test]
-fn a_reading_is_no_older_than_what_was_before_it() {
+fn bank_read_respects_real_time() {
     let moved = || moved(opened(), 2, 2, &ASKED);
     // Its balances are right, and of the past. It says so, or says nothing, or lies.
     let behind = "it has version 1 of #0, where 2 was before it began";
@@ -149,7 +149,7 @@ fn a_reading_is_of_one_state() {
 }
 
 #[test]
-fn what_is_undecided_may_be_or_not_but_whole() {
+fn indeterminate_transfer_is_atomic() {
     let is_unknown = || {
         let begun = invoke(opened(), 2, 2, &ASKED);
         begun.event(&format!(
@@ -180,7 +180,7 @@ fn what_is_undecided_may_be_or_not_but_whole() {
 }
 
 #[test]
-fn a_transfer_finds_what_it_counts_on() {
+fn transfer_preconditions_must_hold() {
     let twice = |version: u64| {
         let lost = moved(moved(opened(), 2, 2, &ASKED), 3, version, &[(0, 9, 3, 1), (1, 11, 3, 1)]);
         read(lost, 3, &[(0, 9, 3, 3), (1, 11, 3, 3), OPENED[2]])
@@ -214,7 +214,7 @@ fn moved_later(script: Script) -> Script {
 }
 
 #[test]
-fn a_bank_that_nobody_read_in_the_end_shows_nothing() {
+fn bank_without_a_final_read_is_unknown() {
     let last = || moved(read(opened(), 1, &OPENED), 2, 2, &ASKED);
     last().is("bank", "unknown", "1 banks were not read after the last of their transfers");
     read(last(), 2, &MOVED).is("bank", "valid", "");

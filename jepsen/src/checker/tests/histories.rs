@@ -176,7 +176,7 @@ fn a_stale_answer_is_as_old_as_it_admits() {
 }
 
 #[test]
-fn a_stale_absence_misses_what_nothing_can_have_removed() {
+fn stale_absence_is_invalid_without_a_possible_removal() {
     // Every count is as it should be: it is the values that tell.
     let gone = |before: Script| {
         let written = before.at(20).ok(WRITE_2, &facts(2, 2, 20)).at(1_000);
@@ -204,7 +204,7 @@ fn a_stale_absence_misses_what_nothing_can_have_removed() {
 }
 
 #[test]
-fn what_was_evicted_stays_away_until_it_is_written_again() {
+fn evicted_key_stays_absent_until_rewritten() {
     let said = |script: Script, evicts: bool, checker: &str| {
         let minima = Minima { ok: 1, evictions: 1, ..Minima::default() };
         let found = check(&script.history(), &Settings { evicts, minima, ..Settings::default() });
@@ -313,7 +313,7 @@ fn checker_accepts_absence_only_after_an_open_write_can_expire() {
 }
 
 #[test]
-fn what_is_said_to_be_left_ends_by_the_deadline() {
+fn reported_ttl_ends_by_the_deadline() {
     let with_ttl = format!("{WRITE_1},\"ttl_ms\":100");
     let written = || begin().ok(&with_ttl, &facts(1, 1, 1_000));
     let left = |ms: u64| format!("{},\"ttl_ms\":{ms}", read(1, 1, 1, 1_040));
@@ -328,7 +328,7 @@ fn what_is_said_to_be_left_ends_by_the_deadline() {
 }
 
 #[test]
-fn a_refusal_shows_what_the_key_is() {
+fn failed_cas_counts_as_a_read() {
     let cas = |counts_on: u64, old: &str| {
         let cas = format!("\"f\":\"cas\",\"key\":\"k\",\"value\":[{old},9]");
         let revision =
@@ -365,7 +365,7 @@ fn a_refusal_shows_what_the_key_is() {
 }
 
 #[test]
-fn a_set_keeps_what_was_added() {
+fn set_keeps_added_elements() {
     let add = |value: u64| format!("\"f\":\"add\",\"key\":\"e{value}\",\"value\":{value}");
     let all = |seen: &str| format!("\"value\":{seen}");
     let added = || begin().ok(&add(1), "").ok(&add(2), "");
@@ -390,7 +390,7 @@ fn a_set_keeps_what_was_added() {
 }
 
 #[test]
-fn what_is_healed_serves_again() {
+fn shards_must_serve_after_the_heal() {
     let broken = || {
         let written = begin().ok(WRITE_1, &facts(1, 1, 10));
         written.fault("fault", r#"{"name":"kill","nodes":[2],"bit":true}"#)
@@ -526,7 +526,7 @@ fn coverage_sees_a_fault_without_effect_beside_a_lasting_one() {
 }
 
 #[test]
-fn what_a_history_lacks_is_missed() {
+fn coverage_notices_gaps_in_a_history() {
     let mark = r#""process":"observer","type":"info","f":"end""#;
     let compared = |node: u32| {
         let told = r#""as_of":[7,"1.1"],"hash":"aa""#;
@@ -588,7 +588,7 @@ fn added() -> Script {
 }
 
 #[test]
-fn pages_together_hold_what_was_added() {
+fn pages_together_hold_all_added_elements() {
     page(added(), "null", "[1,10,2,3]", false).is("set", "valid", "");
     let two = |first: &str, second: &str| {
         let first_page = page(added(), "null", first, true);

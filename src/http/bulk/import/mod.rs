@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_is_kept_and_one_that_has_passed_is_told() {
+    fn expiry_is_kept_and_a_past_one_is_reported() {
         assert_eq!(Expiry::Until(900).ttl(899), Ok(Some(TtlMs(1))));
         assert_eq!(Expiry::Until(900).ttl(900), Err(()));
         assert_eq!(Expiry::For(TtlMs(7)).ttl(900), Ok(Some(TtlMs(7))));
@@ -622,7 +622,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lines_come_whole_however_the_body_is_cut() {
+    async fn lines_are_reassembled_from_any_chunks() {
         let chunks =
             ["a", "b\n\nc", "d\ne"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk)));
         let mut lines = Lines::new(Body::from_stream(stream::iter(chunks)));
@@ -709,7 +709,7 @@ mod tests {
 
     /// A collection of several lines is one key, also where a window ends among them.
     #[test]
-    fn items_of_several_lines_come_together() {
+    fn items_of_several_lines_form_one_collection() {
         let ParsedLine::Put(first) =
             parse_line(br#"{"key": "a", "type": "set", "items": ["1"]}"#).expect("it is read")
         else {

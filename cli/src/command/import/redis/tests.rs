@@ -35,7 +35,7 @@ fn text(line: &Line) -> String {
 }
 
 #[test]
-fn what_redis_saved_is_read_in_all_its_forms() {
+fn rdb_values_are_read_in_all_encodings() {
     let strings = [
         ("4711", "a number for a name".to_owned()),
         ("empty", String::new()),
@@ -84,7 +84,7 @@ fn file(head: &str, content: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn types_of_modules_are_passed_over() {
+fn module_types_are_skipped() {
     let last = b"\0\x01z\x01v";
     // "ReJSON-RL" and 3, as its module spells it.
     let module =
@@ -101,7 +101,7 @@ fn types_of_modules_are_passed_over() {
 }
 
 #[test]
-fn a_file_that_is_cut_or_damaged_says_so() {
+fn truncated_or_corrupt_rdb_is_reported() {
     let broken = |file: &[u8]| read(file).broken.unwrap_or_default();
     let end = LARGE.len();
     assert_eq!(broken(&LARGE[..end - 1]), format!("it is cut after {} bytes", end - 1));
