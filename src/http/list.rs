@@ -17,9 +17,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::header;
-use steadfast_cli::api::key::{Shown, from_key64, shown, to_key64};
+use steadfast_cli::api::key::{from_key64, to_key64};
 use steadfast_cli::api::list::{ListAnswer, ListItem, ListedShard};
 use steadfast_cli::api::number::Exact;
+use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
@@ -187,8 +188,8 @@ fn answer(page: Page, cluster: ClusterId, bytes_max: usize) -> ListAnswer {
 }
 
 fn item(listed: &Listed) -> ListItem {
-    let (key, key64) = split(shown(&listed.key));
-    let (value, value64) = plain(listed).map(|value| split(shown(value))).unwrap_or_default();
+    let (key, key64) = text_or_base64(&listed.key);
+    let (value, value64) = plain(listed).map(text_or_base64).unwrap_or_default();
     let kind = (listed.kind != Kind::String).then(|| listed.kind.name().to_owned());
     let expires_in_ms = listed.expires_in.map(|ttl| ttl.0);
     ListItem { key, key64, value, value64, kind, revision: Exact(listed.revision.0), expires_in_ms }
@@ -199,14 +200,6 @@ fn plain(listed: &Listed) -> Option<&[u8]> {
     match &listed.content {
         Some(Content::Value(value)) => Some(value.as_bytes()),
         Some(Content::Collection(_)) | None => None,
-    }
-}
-
-/// Returns bytes as the two fields of JSON that can hold them.
-pub(super) fn split(shown: Shown) -> (Option<String>, Option<String>) {
-    match shown {
-        Shown::Text(text) => (Some(text), None),
-        Shown::Base64(text) => (None, Some(text)),
     }
 }
 

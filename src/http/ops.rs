@@ -3,9 +3,11 @@
 
 use bytes::Bytes;
 use steadfast_cli::api::incr::IncrRequest;
-use steadfast_cli::api::key::{Shown, from_key64, shown};
+use steadfast_cli::api::key::from_key64;
 use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::{DeleteOp, GetOp, GetResult, IncrOp, Must, Op, PutOp};
+use steadfast_cli::api::ops::{
+    DeleteOp, GetOp, GetResult, IncrOp, Must, Op, PutOp, text_or_base64,
+};
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::command::Condition;
 use steadfast_raft::command::increment::Increment;
@@ -169,10 +171,7 @@ fn at(mut problem: Problem, place: &str) -> Box<Problem> {
 
 /// Returns what a read found, fit for JSON.
 pub(super) fn found(value: &[u8], revision: Revision, expires_in_ms: Option<u64>) -> GetResult {
-    let (value, value64) = match shown(value) {
-        Shown::Text(text) => (Some(text), None),
-        Shown::Base64(text) => (None, Some(text)),
-    };
+    let (value, value64) = text_or_base64(value);
     let revision = Some(Exact(revision.0));
     GetResult { found: true, value, value64, revision, expires_in_ms }
 }

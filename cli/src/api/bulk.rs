@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::ser::{Formatter, Serializer};
 
 use super::command::Word;
-use super::key::{Shown, shown};
+use super::ops::text_or_base64;
 
 /// Where keys are exported.
 pub const EXPORT_PATH: &str = "/v1/export";
@@ -149,21 +149,14 @@ impl Formatter for OneLine {
 impl Line {
     /// Returns the line of a key that does not expire, and holds nothing yet.
     pub fn of_key(key: &[u8]) -> Self {
-        let (key, key64) = match shown(key) {
-            Shown::Text(text) => (Some(text), None),
-            Shown::Base64(text) => (None, Some(text)),
-        };
+        let (key, key64) = text_or_base64(key);
         Self { key, key64, ..Self::default() }
     }
 
     /// Returns the line of a key that does not expire.
     pub fn of(key: &[u8], value: &[u8]) -> Self {
-        let mut line = Self::of_key(key);
-        match shown(value) {
-            Shown::Text(text) => line.value = Some(text),
-            Shown::Base64(text) => line.value64 = Some(text),
-        }
-        line
+        let (value, value64) = text_or_base64(value);
+        Self { value, value64, ..Self::of_key(key) }
     }
 
     /// Appends the line, with its end, to `out`.

@@ -20,6 +20,7 @@ use crate::doctor::Setup;
 use crate::env::Kind;
 use crate::history::Stopwatch;
 use crate::nemesis::Nemesis;
+use crate::report::escaped;
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
@@ -443,10 +444,6 @@ impl Summary {
         }
         text + "</testsuite>\n"
     }
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::cache::{CacheView, TopKey, TopKeys};
 use steadfast_cli::api::cluster::Eviction;
-use steadfast_cli::api::key::{Shown, shown};
 use steadfast_cli::api::namespace::NamespaceStats;
+use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::command::eviction::{NoPolicy, Policy};
 use steadfast_raft::limits;
@@ -57,10 +57,7 @@ pub(in crate::http) fn keys<'a>(
         let (rank, count) = parse(request.uri())?;
         let top = app.node.top_keys(rank, count).await;
         let key = |it: &steadfast_raft::node::cache::TopKey| {
-            let (key, key64) = match shown(it.key.as_bytes()) {
-                Shown::Text(text) => (Some(text), None),
-                Shown::Base64(text) => (None, Some(text)),
-            };
+            let (key, key64) = text_or_base64(it.key.as_bytes());
             TopKey { key, key64, bytes: it.bytes, uses: it.uses }
         };
         Ok(json(StatusCode::OK, &TopKeys { keys: top.iter().map(key).collect() }))
