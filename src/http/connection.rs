@@ -285,7 +285,7 @@ impl<W> TimedWriter<W> {
             self.stalled.as_mut().reset(Instant::now() + self.patience);
         }
         ready!(self.stalled.as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing")))
+        Poll::Ready(Err(io::Error::new(ErrorKind::TimedOut, "the client takes nothing")))
     }
 }
 

@@ -71,30 +71,30 @@ impl Counter {
         let mut unknown = self.unknown.iter();
         // The sum so far, and which operation so far began last.
         let (mut sum, mut latest) = (0, None::<usize>);
-        for &(by_sum, is_read, place) in &self.by_sum {
+        for &(result, is_read, place) in &self.by_sum {
             // Its own increment is the last one before the sum that it returned.
-            let missing = by_sum.saturating_sub(sum + u64::from(!is_read));
+            let missing = result.saturating_sub(sum + u64::from(!is_read));
             let began_last = |one: &usize| operations[*one].call.index;
             for _ in 0..missing {
                 let Some(&other) = unknown.next() else {
                     let why =
-                        format!("it was told {by_sum}, where {sum} increments can have been made");
+                        format!("it was told {result}, where {sum} increments can have been made");
                     return Err((why, latest.into_iter().chain([place]).collect()));
                 };
                 latest = latest.into_iter().chain([other]).max_by_key(began_last);
                 sum += 1;
             }
-            if !is_read && by_sum <= sum {
+            if !is_read && result <= sum {
                 return Err((
-                    format!("two increments were told {by_sum}"),
-                    self.increments_to(by_sum),
+                    format!("two increments were told {result}"),
+                    self.increments_to(result),
                 ));
             }
-            sum = by_sum;
+            sum = result;
             if let Some(later) = latest.filter(|it| operations[place].end_index() < began_last(it))
             {
                 let why = format!(
-                    "it was told {by_sum}, and one that began after it had ended was told no more"
+                    "it was told {result}, and one that began after it had ended was told no more"
                 );
                 return Err((why, vec![later, place]));
             }
@@ -104,7 +104,7 @@ impl Counter {
     }
 
     fn increments_to(&self, sum: u64) -> Vec<usize> {
-        let by_sum = self.by_sum.iter().filter(|(by_sum, is_read, _)| *by_sum == sum && !is_read);
-        by_sum.map(|(.., place)| *place).collect()
+        let found = self.by_sum.iter().filter(|(result, is_read, _)| *result == sum && !is_read);
+        found.map(|(.., place)| *place).collect()
     }
 }
