@@ -1,6 +1,6 @@
-//! What people type who know other programs, and what it is called here.
+//! "Did you mean" suggestions for commands that users know from other programs.
 //!
-//! clap finds what is written alike, which is no help here: it takes `status` for `start`.
+//! clap suggests by spelling, which misleads here: it offers `start` for `status`.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
@@ -9,7 +9,7 @@ use steadfast_raft::data::{Keys, OPERATIONS, Operation};
 
 use crate::command_line;
 
-/// Guesses of commands, each with the one that does it. Those of two words come first.
+/// Common wrong commands and their equivalents here. Two-word entries come first.
 const COMMANDS: &[(&[&str], &str)] = &[
     (&["kv get"], "get KEY"),
     (&["kv put"], "put KEY VALUE"),
@@ -49,9 +49,9 @@ const OF_REDIS: [&str; 5] = ["flushall", "flushdb", "psubscribe", "publish", "su
 /// Commands that have others below them.
 const GROUPS: [&str; 4] = ["cluster", "node", "placement", "shard"];
 
-/// Returns the error with what was probably meant in place of what is written alike. `typed`: all words.
+/// Replaces clap's suggestion with the likely intended command. `typed`: all arguments.
 pub(crate) fn guided(mut error: clap::Error, typed: &[String]) -> clap::Error {
-    hush(&mut error);
+    hide_hidden_commands(&mut error);
     let meant = if error.kind() == ErrorKind::InvalidSubcommand {
         meant_command(&error, typed)
     } else {
@@ -83,7 +83,7 @@ fn meant_command(error: &clap::Error, typed: &[String]) -> Option<String> {
         let operation = operations().find(|it| it.name.eq_ignore_ascii_case(&word))?;
         Some(format!("do {} {}", operation.name, operation.words))
     })?;
-    // Below `shard` the keys are not meant.
+    // Under `shard`, key commands are not suggested.
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let group = GROUPS.iter().find(|group| usage.contains(&format!("steadfast {group}")));
     let fits = group.is_none_or(|group| meant.starts_with(group));
@@ -95,7 +95,7 @@ fn operations() -> impl Iterator<Item = &'static Operation> {
     OPERATIONS.iter().copied().filter(|it| it.keys != Keys::NONE)
 }
 
-/// Returns what the help of `do` says last.
+/// Returns the footer of `do --help`.
 pub(crate) fn all_operations() -> String {
     let mut lines: Vec<_> = operations()
         .map(|it| format!("  {} {}", it.name, it.words).trim_end().to_owned())
@@ -104,8 +104,8 @@ pub(crate) fn all_operations() -> String {
     format!("Operations:\n{}", lines.join("\n"))
 }
 
-/// Takes hidden commands out of what the error offers.
-fn hush(error: &mut clap::Error) {
+/// Removes hidden commands from the error's suggestions.
+fn hide_hidden_commands(error: &mut clap::Error) {
     let commands = command_line();
     let is_hidden =
         |name: &String| commands.find_subcommand(name).is_some_and(clap::Command::is_hide_set);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn guesses_are_told_what_it_is_called_here() {
+    fn foreign_commands_get_their_equivalents() {
         check("steadfast set k v", "steadfast put KEY VALUE");
         check("steadfast GET k", "steadfast get");
         check("steadfast SETEX k 9 v", "steadfast put KEY VALUE --ttl 60s");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hidden_is_not_offered() {
+    fn hidden_commands_are_not_suggested() {
         for typed in ["steadfast scratch", "steadfast dev-scrach", "steadfast -v"] {
             let text = told(typed);
             assert!(!text.contains("dev-scratch"), "{text}");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn no_guess_is_a_command_and_each_is_told_of_one() {
+    fn each_guess_maps_a_non_command_to_a_command() {
         let commands = command_line();
         for (guesses, meant) in COMMANDS {
             for guess in *guesses {

@@ -1,4 +1,4 @@
-//! Which servers are asked, and which of them leads a key.
+//! The servers under load, and each key's leader among them.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -23,8 +23,8 @@ use crate::wire::http::{self, OTHER_VALUE};
 use crate::wire::redis::{self, Reply};
 use crate::wire::{Asked, Garbage, Protocol, Shape, Verdict, Wire};
 
-/// How long a question before the load may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout for setup requests.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
 
@@ -69,7 +69,7 @@ impl Leaders {
         self.0[usize::from(keys::slot(digits))].load(Ordering::Relaxed).into()
     }
 
-    /// Notes who leads these slots.
+    /// Records who leads these slots.
     pub(crate) fn set(&self, slots: RangeInclusive<u16>, server: usize) {
         // Nobody names more servers than this on a command line.
         let server = u8::try_from(server).unwrap_or(u8::MAX);
@@ -144,13 +144,13 @@ impl Endpoint {
     }
 
     /// Sends bytes on a connection of its own, and returns what `parse` finds in the answer.
-    fn converse<T>(
+    fn round_trip<T>(
         &self,
         request: &[u8],
         parse: impl FnMut(&[u8]) -> Result<Option<T>, Garbage>,
     ) -> Result<T, String> {
-        let stream = TcpStream::connect_timeout(&self.address, PATIENCE)
-            .and_then(|stream| stream.set_read_timeout(Some(PATIENCE)).map(|()| stream))
+        let stream = TcpStream::connect_timeout(&self.address, SETUP_TIMEOUT)
+            .and_then(|stream| stream.set_read_timeout(Some(SETUP_TIMEOUT)).map(|()| stream))
             .map_err(|error| error.to_string())?;
         match self.begin_tls().map_err(|error| error.to_string())? {
             Some(tls) => exchange(StreamOwned::new(tls, stream), request, parse),
@@ -167,7 +167,7 @@ impl Endpoint {
     ) -> Result<Vec<u8>, String> {
         let method = if body.is_empty() { "GET" } else { "POST" };
         let request = http::head(method, target, &self.name, token, body.len()) + body;
-        let (status, body) = self.converse(request.as_bytes(), |bytes| {
+        let (status, body) = self.round_trip(request.as_bytes(), |bytes| {
             Ok(http::response(bytes)?.map(|it| (it.status, it.body.into_owned())))
         })?;
         if status == 200 {
@@ -189,7 +189,7 @@ impl Endpoint {
 
     /// Sends a command in the Redis protocol, and returns the text that answers it.
     pub(crate) fn ask_redis(&self, words: &[&[u8]]) -> Result<String, String> {
-        self.converse(&redis::command(words), |bytes| {
+        self.round_trip(&redis::command(words), |bytes| {
             let Some((reply, _)) = redis::reply(bytes, 0)? else { return Ok(None) };
             match reply {
                 Reply::Bulk(Some(text)) | Reply::Simple(text) => {
@@ -213,7 +213,7 @@ impl Endpoint {
         if !wire.greeting.is_empty() {
             expected.push(Asked::Greeting);
         }
-        let verdict = self.converse(&request, |mut bytes| {
+        let verdict = self.round_trip(&request, |mut bytes| {
             for (left, asked) in expected.iter().enumerate().rev() {
                 let Some(answer) = wire.answer(bytes, *asked)? else { return Ok(None) };
                 let is_refused = matches!(&answer.verdict, Verdict::Wrong(_));
@@ -293,15 +293,14 @@ impl Target {
         Ok(target)
     }
 
-    /// Learns anew who leads what, if requests go by that. What cannot be learnt stays as it was, and is
-    /// asked for again soon.
+    /// Refreshes the leaders, if routing. Unknown ones are kept until the next refresh.
     pub(crate) fn refresh(&self, shape: &Shape) {
         if self.leaders.is_some() {
             self.note(ask_leaders(&self.endpoints, shape).unwrap_or_default());
         }
     }
 
-    /// Notes who leads what, of the servers to which there are connections.
+    /// Records who leads what, of the servers to which there are connections.
     fn note(&self, led: Led) {
         let Some(leaders) = &self.leaders else { return };
         for (slots, name) in led {
@@ -312,7 +311,7 @@ impl Target {
     }
 }
 
-/// Returns what to say of `who` does not answer as it should.
+/// The error for a server that does not respond properly.
 fn silent(who: &str, why: &str) -> BenchError {
     let wants_token = ["401", "NOAUTH", "WRONGPASS"].iter().any(|word| why.contains(word));
     let next = if wants_token {
@@ -391,7 +390,7 @@ fn redis_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led, Str
     request.extend_from_slice(&redis::command(&[b"CLUSTER", b"SLOTS"]));
     let mut why = "nobody was asked".to_owned();
     for endpoint in endpoints {
-        let led = endpoint.converse(&request, |mut bytes| {
+        let led = endpoint.round_trip(&request, |mut bytes| {
             if token.is_some() {
                 let Some((_, length)) = redis::reply(bytes, 0)? else { return Ok(None) };
                 bytes = &bytes[length..];
@@ -439,8 +438,8 @@ mod tests {
         let endpoint = Endpoint::new(" http://127.0.0.1:7301/ ", None).expect("good");
         assert_eq!(endpoint.name, "127.0.0.1:7301");
         for bad in ["", "127.0.0.1", "127.0.0.1:99999", "a b:1"] {
-            let trouble = Endpoint::new(bad, None).expect_err(bad).to_text();
-            assert!(trouble.contains("HOST:PORT"), "{trouble}");
+            let error = Endpoint::new(bad, None).expect_err(bad).to_text();
+            assert!(error.contains("HOST:PORT"), "{error}");
         }
     }
 

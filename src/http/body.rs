@@ -1,11 +1,14 @@
-//! Bodies of requests: counted while they are read, and read only until the deadline.
+//! Request bodies, read within a size limit and a deadline.
 //!
-//! A handler that refuses a request may leave its body where it is, and there it would stand before the
-//! next request. So handlers have bodies on loan, and what they leave is read and forgotten, if it is
-//! not too much; else the connection ends with the answer.
+//! A handler that rejects a request may leave its body unread, which would block the next request
+//! on the connection. So handlers only borrow the body: a small remainder is discarded, and a large
+//! one closes the connection after the response.
+//!
+//! Large bodies are subject to back-pressure: one is read only once memory is reserved for it,
+//! which it holds until its response. Small requests never wait.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -13,31 +16,36 @@ use axum::body::{Body, HttpBody};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Frame, SizeHint};
 use serde::de::DeserializeOwned;
 use steadfast_cli::api::problem::Problem;
+use steadfast_raft::limits;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::problem::{ENCODED, refused};
+use super::problem::{ENCODED, refused, unavailable};
+use crate::memory::{PERMIT_BYTES, Pool, REQUEST_BYTES_MAX};
 
 /// Longest body of a request that needs none.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
-/// Most bytes that are read of what a handler left: those of the largest value.
+/// Maximum unread remainder to discard: the size of the largest value.
 const REST_BYTES_MAX: u64 = 1 << 20;
-/// How long that may take. The client waits for its answer meanwhile.
+/// Timeout for discarding it, which delays the response.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A body on loan.
+/// A body lent to a handler.
 #[derive(Debug)]
 struct LentBody<B> {
-    /// Nothing once it has ended.
+    /// `None` once it has ended.
     body: Option<B>,
     is_begun: bool,
     desk: Arc<Mutex<Option<UnreadBody<B>>>>,
 }
 
-/// Where a connection's bodies come back.
+/// Receives a connection's unread bodies.
 #[derive(Debug)]
 pub(super) struct BodyReturn<B>(Arc<Mutex<Option<UnreadBody<B>>>>);
 
@@ -72,8 +80,8 @@ where
 }
 
 impl<B: HttpBody<Data = Bytes> + Unpin> UnreadBody<B> {
-    /// Reads it to its end, and returns whether it came there. A client that `waits` for a word before
-    /// it sends its body must not get it now.
+    /// Discards the rest and returns whether the end was reached. A client that `waits` for
+    /// `100 Continue` must not get one now.
     pub(super) async fn skip(mut self, waits: bool) -> bool {
         if (waits && !self.is_begun) || REST_BYTES_MAX < self.body.size_hint().lower() {
             return false;
@@ -129,8 +137,8 @@ impl<B> Drop for LentBody<B> {
     }
 }
 
-/// Refuses a body that is not said to be JSON: a browser's form could be one otherwise. `example`
-/// says what to send instead.
+/// Rejects a body not declared as JSON, which could be a cross-site form post. `example` shows what
+/// to send.
 pub(super) fn check_json(headers: &HeaderMap, example: &str) -> Result<(), Box<Problem>> {
     let media = media(headers);
     if media.eq_ignore_ascii_case("application/json") {
@@ -140,7 +148,7 @@ pub(super) fn check_json(headers: &HeaderMap, example: &str) -> Result<(), Box<P
     Err(refused(415, "not-json", "The body must be JSON", detail, example))
 }
 
-/// Returns what a body is said to be, without what is said of that.
+/// Returns the media type without its parameters.
 pub(super) fn media(headers: &HeaderMap) -> &str {
     let media = headers.get(CONTENT_TYPE).and_then(|media| media.to_str().ok()).unwrap_or("");
     media.split(';').next().unwrap_or("").trim()
@@ -151,14 +159,14 @@ pub(super) fn parse_json<T: DeserializeOwned>(
     body: &[u8],
     example: &str,
 ) -> Result<T, Box<Problem>> {
-    // Whoever derives a reader lets lists pass for objects.
+    // Derived deserializers also accept arrays for structs.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
         return Err(unreadable("the body is no JSON object", example));
     }
     parse(body, example)
 }
 
-/// Reads a body that is JSON of this shape. What is wrong with one that is not has its line and column.
+/// Parses a JSON body. Errors include line and column.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
     serde_json::from_slice(body).map_err(|error| unreadable(error.to_string(), example))
 }
@@ -190,8 +198,8 @@ fn check_nothing(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
     }
 }
 
-/// Refuses a body that is encoded, such as by gzip: that it is would not be stored with it, and its
-/// readers would get other bytes than were meant.
+/// Rejects an encoded body (such as gzip): the encoding would not be stored, so readers would get
+/// the wrong bytes.
 pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let is_plain = |coding: &[u8]| {
         let coding = coding.trim_ascii();
@@ -207,8 +215,8 @@ pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     Err(refused(415, ENCODED, "The body is encoded", detail, hint))
 }
 
-/// Refuses a body that says of itself that it is encoded or too long, before any of it is read. A client
-/// that waits for `100 Continue` never sends it.
+/// Rejects a body by its headers, as encoded or too long, so a client that waits for `100 Continue`
+/// never sends it.
 pub(super) fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), Box<Problem>> {
     check_encoding(headers)?;
     let Some(length) = headers.get(CONTENT_LENGTH) else { return Ok(()) };
@@ -237,7 +245,7 @@ pub(super) async fn read(
     }
 }
 
-/// Says that the rest of a body never came.
+/// The error for a truncated body.
 pub(super) fn incomplete(error: &dyn std::fmt::Display) -> Box<Problem> {
     refused(
         400,
@@ -248,7 +256,7 @@ pub(super) fn incomplete(error: &dyn std::fmt::Display) -> Box<Problem> {
     )
 }
 
-/// Says that a body came too slowly.
+/// The error for a body that timed out.
 pub(super) fn late() -> Box<Problem> {
     refused(
         408,
@@ -265,17 +273,112 @@ fn too_large(bytes_max: usize) -> Box<Problem> {
     refused(413, "too-large", "The body is too large", detail, hint)
 }
 
+/// Bytes of a body that are not counted.
+const SMALL_BYTES: u64 = 16 << 10;
+
+/// The memory reserved for a large body, released on drop.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Upload(Arc<Mutex<Progress>>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    is_waiting: bool,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+/// A body that waits for memory once it turns out to be large.
+struct Metered {
+    body: Body,
+    read_bytes: u64,
+    admission: Option<BoxFuture<'static, ()>>,
+}
+
+impl Upload {
+    /// Makes a body reserve memory from `pool`, unless it is known to be small. An unknown length
+    /// counts as the route's maximum.
+    pub(super) fn meter(body: &mut Body, route: &str, pool: &Pool) -> Option<Self> {
+        let bytes_max = match route {
+            // It is read piece by piece, for as long as it takes.
+            "import" => return None,
+            "put" => limits::VALUE_BYTES_MAX as u64,
+            _ => REQUEST_BYTES_MAX,
+        };
+        let bytes = body.size_hint().upper().unwrap_or(bytes_max);
+        if bytes <= SMALL_BYTES {
+            return None;
+        }
+        let count =
+            u32::try_from(bytes.min(REQUEST_BYTES_MAX) / PERMIT_BYTES as u64).expect("a few MiB");
+        let (upload, permits) = (Self::default(), Arc::clone(&pool.permits));
+        let admitted = upload.clone();
+        let admission = async move {
+            admitted.progress().is_waiting = true;
+            let memory = permits.acquire_many_owned(count).await.expect("nothing closes it");
+            *admitted.progress() = Progress { is_waiting: false, _memory: Some(memory) };
+        };
+        *body = Body::new(Metered {
+            body: std::mem::take(body),
+            read_bytes: 0,
+            admission: Some(admission.boxed()),
+        });
+        Some(upload)
+    }
+
+    /// Fails if the request timed out waiting for memory, so the client is not blamed.
+    pub(super) fn finish(self) -> Result<(), Box<Problem>> {
+        if !self.progress().is_waiting {
+            return Ok(());
+        }
+        let detail = "other large requests held all memory that there is for them".to_owned();
+        let hint = "wait and retry, send fewer large values at once, or raise memory_limit";
+        Err(unavailable("overloaded", "The node has too much to do", detail, hint))
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl HttpBody for Metered {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if SMALL_BYTES < self.read_bytes.saturating_add(self.body.size_hint().lower())
+            && let Some(admission) = &mut self.admission
+        {
+            ready!(admission.poll_unpin(context));
+            self.admission = None;
+        }
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(Ok(frame)) = &frame {
+            self.read_bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::convert::Infallible;
     use std::pin::Pin;
     use std::task::{Context, Poll};
     use std::time::Duration;
 
     use hyper::body::Frame;
+    use tokio::time::Instant;
 
-    /// A body in chunks, which never says how long it is, and never ends if `endless`.
+    use super::*;
+    use crate::memory::Memory;
+
+    /// A chunked body of unknown length, infinite if `endless`.
     struct Chunks {
         left: Vec<Bytes>,
         endless: bool,
@@ -320,7 +423,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_does_not_come_is_given_up_at_the_deadline() {
+    async fn missing_body_times_out_at_the_deadline() {
         let started = Instant::now();
         assert_eq!(read_chunks(&[60], true).await, Err((408, "body-timeout".to_owned())));
         assert_eq!(started.elapsed().as_secs(), 5);
@@ -362,5 +465,32 @@ mod tests {
         assert!(!skipped(&[10], true, 0, false).await, "it does not come");
         assert!(!skipped(&[10], false, 0, true).await, "the client would be told to send it");
         assert!(skipped(&[10, 10], false, 1, true).await, "it was told before");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_bodies_wait_for_memory_and_small_ones_do_not() {
+        let memory = Memory::new(Some(256 << 20));
+        let send = async |bytes: usize, is_chunked: bool| {
+            let mut body = Body::from(vec![0; bytes]);
+            if is_chunked {
+                body = Body::from_stream(body.into_data_stream());
+            }
+            let upload = Upload::meter(&mut body, "batch", &memory.http);
+            (
+                read(body, bytes, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await.is_ok(),
+                upload,
+            )
+        };
+        let held = [send(8 << 20, false).await, send(100_000, true).await];
+        assert_eq!(memory.requests_bytes(), 16 << 20);
+        for is_chunked in [false, true] {
+            assert!(send(1_000, is_chunked).await.0);
+            let (is_read, upload) = send(100_000, is_chunked).await;
+            let problem = upload.expect("it is large").finish().expect_err("it still waits");
+            assert_eq!((is_read, problem.status), (false, 503));
+        }
+        drop(held);
+        assert!(send(100_000, true).await.0);
+        assert_eq!(memory.requests_bytes(), 0);
     }
 }

@@ -1,23 +1,22 @@
-//! Clients, over HTTP (D11): one parser and one renderer, and nothing else.
+//! The HTTP API (D11): it only parses requests and renders responses.
 //!
 //! ```text
-//!   listener   takes connections, and stops in order; connection serves one; room has who idles or
-//!              is slow make way for others
-//!   mod        one request: span, counts, panics
-//!   routes     the one table: who answers it, and what the interface's description says of that
-//!   kv/        request -> operation      -> node -> answer -> response; kv/incr counts, kv/txn
-//!              takes several keys at once
-//!   many/      the same for each of many items
-//!   list/      keys in order, a page at a time
-//!   bulk/      all keys as lines, out and in
-//!   events/    responses that stream events
-//!   control    founding, looking, probes -> node -> answer -> response
-//!   openapi    the interface for programs, from the table of routes
-//!   head auth query origin body condition ops problem    what they share
+//!   listener   accepts connections and shuts down; connection serves one; capacity evicts
+//!              idle and slow clients
+//!   mod        one request: span, metrics, panics
+//!   routes     the route table: handlers, permissions and OpenAPI descriptions
+//!   kv/        request -> operation -> node -> result -> response; also counters and transactions
+//!   many       the same for each item of a multi-key request
+//!   list       keys in order, a page at a time
+//!   bulk/      export and import
+//!   events/    streaming responses
+//!   control/   bootstrap, status, administration, probes
+//!   openapi    the API description, generated from the route table
+//!   head auth query body ops problem metrics    shared helpers
 //! ```
 //!
-//! What is pure here is tested alone: a request becomes an operation or a [`Problem`] without a
-//! node, and an answer becomes a response without one. A handler is the few lines between.
+//! Parsing (request to operation or [`Problem`]) and rendering (result to response) are pure and
+//! tested without a node. A handler is the few lines in between.
 //!
 //! [`Problem`]: steadfast_cli::api::problem::Problem
 
@@ -39,11 +38,18 @@ use steadfast_raft::node::api::Stages;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use self::body::Upload;
+use self::connection::Caller;
+use self::listener::Draining;
+use self::metrics::Metrics;
+use self::routes::{Handled, Route};
+use crate::access::{Gate, Login};
+use crate::tls::Tls;
+
 mod auth;
 mod body;
 mod bulk;
 mod capacity;
-mod client_stream;
 mod connection;
 mod control;
 mod events;
@@ -58,22 +64,13 @@ mod ops;
 mod problem;
 mod query;
 mod routes;
-mod upload;
 
 pub(crate) use capacity::Capacity;
-use connection::Asker;
-use listener::Draining;
 pub(crate) use listener::Server;
-use metrics::Metrics;
-use routes::{Handled, Route};
-use upload::Upload;
 
-use crate::access::{Gate, Login};
-use crate::tls::Tls;
-
-/// Routes whose answers are about keys, as metrics name them.
+/// The metric labels of key routes.
 const ABOUT_KEYS: [&str; 8] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command"];
-/// Routes of probes and operators, which are answered when all room for others is taken.
+/// Probe and operator routes, which may use the reserved connections.
 const FOR_OPERATORS: [&str; 2] = ["node", "cluster"];
 const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING);
 
@@ -100,7 +97,7 @@ impl App {
     }
 
     /// Answers one request, whatever happens.
-    async fn answer(&self, request: Request, asker: &Asker) -> Response {
+    async fn answer(&self, request: Request, caller: &Caller) -> Response {
         let started = Instant::now();
         let method = request.method().clone();
         let route = routes::find(&method, request.uri());
@@ -114,10 +111,10 @@ impl App {
             outcome = tracing::field::Empty,
         );
         let handled = async {
-            if asker.client.is_spare && !FOR_OPERATORS.contains(&label) {
+            if caller.client.is_spare && !FOR_OPERATORS.contains(&label) {
                 return Err(capacity::taken());
             }
-            self.handle(route, request, asker).await
+            self.handle(route, request, caller).await
         };
         let handled = AssertUnwindSafe(handled.instrument(span.clone()));
         let mut response = match handled.catch_unwind().await {
@@ -135,15 +132,20 @@ impl App {
         response
     }
 
-    /// Has a request's route answer it, if it may be asked.
-    async fn handle(&self, route: Option<&Route>, mut request: Request, asker: &Asker) -> Handled {
+    /// Authorizes a request and calls its route's handler.
+    async fn handle(
+        &self,
+        route: Option<&Route>,
+        mut request: Request,
+        caller: &Caller,
+    ) -> Handled {
         head::check(request.uri(), request.headers())?;
-        if asker.is_plain {
+        if caller.is_plain {
             auth::check_plain(self.tls.as_ref())?;
         }
         let login = match route {
             Some(route) if route.is_open() => None,
-            _ => auth::log_in(self, asker, route, request.headers()).await?,
+            _ => auth::log_in(self, caller, route, request.headers()).await?,
         };
         let Some(route) = route else {
             return Ok(routes::refusal(request.method(), request.uri()));
@@ -153,16 +155,16 @@ impl App {
         if route.need != Need::Admin {
             let upload = Upload::meter(request.body_mut(), route.name, &self.capacity.memory.http);
             // The node checks each key.
-            let handled = route.answer(app, asker, request).await;
+            let handled = route.answer(app, caller, request).await;
             return upload.map_or(Ok(()), Upload::finish).and(handled);
         }
         let login =
-            login.unwrap_or_else(|| Login::of_default(&self.node, asker.client.address).into());
-        Box::pin(auth::administer(app, asker, &login, route, request)).await
+            login.unwrap_or_else(|| Login::of_default(&self.node, caller.client.address).into());
+        Box::pin(auth::administer(app, caller, &login, route, request)).await
     }
 }
 
-/// Says how long an answer took, in milliseconds: from its request's head to its own; and the stages of a write.
+/// Builds `Server-Timing`: milliseconds from request head to response head, and a write's stages.
 fn timing(took: Duration, stages: Option<&Stages>) -> HeaderValue {
     let mut text = String::with_capacity(64);
     let mut add = |name: &str, took: Duration| {
@@ -187,7 +189,7 @@ fn mutates(method: &Method) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
 }
 
-/// Returns what a status says of a change.
+/// Returns the outcome that a status implies for a write.
 fn outcome(status: u16) -> &'static str {
     match status {
         200..300 => "applied",
@@ -196,7 +198,7 @@ fn outcome(status: u16) -> &'static str {
     }
 }
 
-/// Notes in the request's span what came of it.
+/// Records in the request's span what came of it.
 fn record(span: &tracing::Span, method: &Method, response: &Response) {
     if span.is_disabled() {
         return;
@@ -222,7 +224,7 @@ mod tests {
     use axum::http::StatusCode;
 
     #[test]
-    fn a_time_is_told_in_milliseconds_with_three_places() {
+    fn timing_is_in_milliseconds_with_three_decimals() {
         for (us, text) in [(0, "0.000"), (1_234, "1.234"), (30_000_050, "30000.050")] {
             assert_eq!(timing(Duration::from_micros(us), None), format!("total;dur={text}"));
         }

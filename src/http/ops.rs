@@ -1,11 +1,13 @@
-//! Operations that are parts of something larger, typed. What is wrong with one is said with its
-//! place, as in `then[3].put`.
+//! Parses the operations inside batches and transactions. Errors name their position, as in
+//! `then[3].put`.
 
 use bytes::Bytes;
 use steadfast_cli::api::incr::IncrRequest;
-use steadfast_cli::api::key::{Shown, from_key64, shown};
+use steadfast_cli::api::key::from_key64;
 use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::{DeleteOp, GetOp, GetResult, IncrOp, Must, Op, PutOp};
+use steadfast_cli::api::ops::{
+    DeleteOp, GetOp, GetResult, IncrOp, Must, Op, PutOp, text_or_base64,
+};
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::command::Condition;
 use steadfast_raft::command::increment::Increment;
@@ -14,9 +16,9 @@ use steadfast_raft::types::{Key, Revision, TtlMs, Value};
 use super::kv;
 use super::problem::refused;
 
-/// An operation, typed.
+/// A parsed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Typed {
+pub(super) enum ParsedOp {
     /// Reads a key.
     Get(Key),
     /// Stores a value.
@@ -25,28 +27,28 @@ pub(super) enum Typed {
         key: Key,
         /// Its new value.
         value: Value,
-        /// How long it lives.
+        /// The time to live.
         ttl: Option<TtlMs>,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
     /// Removes a key.
     Delete {
         /// Which one.
         key: Key,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
     /// Adds to a number.
     Increment {
         /// What is added to which.
         increment: Increment,
-        /// What must hold for the key.
+        /// The precondition.
         condition: Condition,
     },
 }
 
-impl Typed {
+impl ParsedOp {
     /// Returns its key.
     pub(super) fn key(&self) -> &Key {
         match self {
@@ -57,38 +59,38 @@ impl Typed {
 }
 
 /// Reads the operation at `place`.
-pub(super) fn typed(op: Op, place: &str) -> Result<Typed, Box<Problem>> {
+pub(super) fn typed(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
     match op {
         Op::Get(GetOp { key, key64 }) => {
-            self::key(key, key64, &format!("{place}.get")).map(Typed::Get)
+            self::key(key, key64, &format!("{place}.get")).map(ParsedOp::Get)
         }
         Op::Put(PutOp { key, key64, value, value64, ttl, condition }) => {
             let place = &format!("{place}.put");
-            Ok(Typed::Put {
+            Ok(ParsedOp::Put {
                 key: self::key(key, key64, place)?,
                 value: self::value(value, value64, place)?,
                 ttl: ttl.as_deref().map(kv::ttl).transpose().map_err(|it| at(*it, place))?,
-                condition: must(condition.as_ref(), place)?,
+                condition: precondition(condition.as_ref(), place)?,
             })
         }
         Op::Delete(DeleteOp { key, key64, condition }) => {
             let place = &format!("{place}.delete");
-            Ok(Typed::Delete {
+            Ok(ParsedOp::Delete {
                 key: self::key(key, key64, place)?,
-                condition: must(condition.as_ref(), place)?,
+                condition: precondition(condition.as_ref(), place)?,
             })
         }
         Op::Incr(op) => increment(op, &format!("{place}.incr")),
     }
 }
 
-fn increment(op: IncrOp, place: &str) -> Result<Typed, Box<Problem>> {
+fn increment(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
     let IncrOp { key, key64, by, initial, min, max, ttl, renew_ttl, condition } = op;
     let key = self::key(key, key64, place)?;
     let (by, initial) = (by.unwrap_or(Exact(1)), initial.unwrap_or_default());
     let asked = IncrRequest { by, initial, min, max, ttl, renew_ttl };
     let increment = kv::increment(key, &asked).map_err(|problem| at(*problem, place))?;
-    Ok(Typed::Increment { increment, condition: must(condition.as_ref(), place)? })
+    Ok(ParsedOp::Increment { increment, condition: precondition(condition.as_ref(), place)? })
 }
 
 /// Reads a key that is given as text or as base64url.
@@ -131,8 +133,8 @@ fn bytes(text: Option<String>, base64: Option<String>, name: &str) -> Result<Byt
     }
 }
 
-/// Reads what must hold for a key.
-fn must(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
+/// Parses a precondition.
+fn precondition(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
     let Some(&Must { exists, revision }) = must else { return Ok(Condition::Always) };
     match (exists, revision) {
         (Some(true), None) => Ok(Condition::Present),
@@ -145,7 +147,7 @@ fn must(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
     }
 }
 
-/// Refuses a condition.
+/// Rejects a condition.
 pub(super) fn bad_condition(detail: String, hint: &str) -> Box<Problem> {
     refused(400, "bad-condition", "The condition cannot be used", detail, hint)
 }
@@ -161,7 +163,7 @@ pub(super) fn json_bytes(value: &[u8]) -> usize {
     text.bytes().map(escaped).sum()
 }
 
-/// Says where a problem lies.
+/// Adds the operation's position to a problem.
 fn at(mut problem: Problem, place: &str) -> Box<Problem> {
     problem.detail = format!("{place}: {}", problem.detail);
     Box::new(problem)
@@ -169,10 +171,7 @@ fn at(mut problem: Problem, place: &str) -> Box<Problem> {
 
 /// Returns what a read found, fit for JSON.
 pub(super) fn found(value: &[u8], revision: Revision, expires_in_ms: Option<u64>) -> GetResult {
-    let (value, value64) = match shown(value) {
-        Shown::Text(text) => (Some(text), None),
-        Shown::Base64(text) => (None, Some(text)),
-    };
+    let (value, value64) = text_or_base64(value);
     let revision = Some(Exact(revision.0));
     GetResult { found: true, value, value64, revision, expires_in_ms }
 }
@@ -182,7 +181,7 @@ mod tests {
     use super::*;
     use steadfast_raft::command::increment::Life;
 
-    fn read(json: &str) -> Result<Typed, Box<Problem>> {
+    fn read(json: &str) -> Result<ParsedOp, Box<Problem>> {
         typed(serde_json::from_str(json).expect("the shape is right"), "then[3]")
     }
 
@@ -196,9 +195,9 @@ mod tests {
 
     #[test]
     fn operations_are_read_as_text_or_base64() {
-        assert_eq!(read(r#"{"get": {"key": "a"}}"#), Ok(Typed::Get(named(b"a"))));
-        assert_eq!(read(r#"{"get": {"key64": "_w"}}"#), Ok(Typed::Get(named(b"\xff"))));
-        let put = |value, ttl, condition| Typed::Put { key: named(b"a"), value, ttl, condition };
+        assert_eq!(read(r#"{"get": {"key": "a"}}"#), Ok(ParsedOp::Get(named(b"a"))));
+        assert_eq!(read(r#"{"get": {"key64": "_w"}}"#), Ok(ParsedOp::Get(named(b"\xff"))));
+        let put = |value, ttl, condition| ParsedOp::Put { key: named(b"a"), value, ttl, condition };
         assert_eq!(
             read(r#"{"put": {"key": "a", "value": ""}}"#),
             Ok(put(valued(b""), None, Condition::Always))
@@ -210,7 +209,7 @@ mod tests {
         let condition = Condition::RevisionIs(Revision(7));
         assert_eq!(
             read(r#"{"delete": {"key": "a", "if": {"revision": "7"}}}"#),
-            Ok(Typed::Delete { key: named(b"a"), condition })
+            Ok(ParsedOp::Delete { key: named(b"a"), condition })
         );
         let increment = Increment {
             key: named(b"a"),
@@ -223,7 +222,7 @@ mod tests {
         let condition = Condition::Present;
         assert_eq!(
             read(r#"{"incr": {"key": "a", "if": {"exists": true}}}"#),
-            Ok(Typed::Increment { increment, condition })
+            Ok(ParsedOp::Increment { increment, condition })
         );
     }
 
@@ -236,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_its_place() {
+    fn errors_name_their_position() {
         refused_with(r#"{"get": {}}"#, 400, "bad-key", "then[3].get: key is missing");
         refused_with(r#"{"get": {"key": ""}}"#, 400, "bad-key", "then[3].get: the key is empty");
         refused_with(
@@ -261,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_is_text_where_it_is_text() {
+    fn utf8_values_are_returned_as_text() {
         let text = found(b"v", Revision(7), None);
         assert_eq!((text.value.as_deref(), text.value64), (Some("v"), None));
         let bytes = found(b"\xff", Revision(7), Some(3));

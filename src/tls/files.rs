@@ -1,4 +1,4 @@
-//! What the files hold, made ready for handshakes. Errors name the setting, the file and what to do.
+//! Loads and validates the certificate files. Errors name the setting, the file and the remedy.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
@@ -19,13 +19,13 @@ use steadfast_raft::clock::{Clock, SystemClock};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use super::peers::Members;
+use super::peers::NodeVerifier;
 use crate::config::{ConfigError, TlsSettings};
 
 /// Seconds of a day.
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
-/// The bytes of all files: they tell whether something has changed.
+/// The contents of all files, to detect changes.
 #[derive(PartialEq, Eq)]
 pub(super) struct Files {
     certificate: Vec<u8>,
@@ -42,7 +42,7 @@ pub(super) struct Certificates {
     pub(super) peers: Arc<ServerConfig>,
     /// For nodes that this one connects to.
     pub(super) dialled: Arc<ClientConfig>,
-    /// When this node's certificate is no longer believed, in Unix seconds.
+    /// When this node's certificate expires, in Unix seconds.
     pub(super) expires_s: u64,
 }
 
@@ -65,7 +65,7 @@ impl Files {
         })
     }
 
-    /// Makes them ready, if they fit each other.
+    /// Validates the files and builds the TLS configurations.
     pub(super) fn check(&self, settings: &TlsSettings) -> Result<Certificates, ConfigError> {
         let provider = provider();
         let (cert, key, ca) = (&settings.cert, &settings.key, &settings.ca);
@@ -99,7 +99,7 @@ impl Files {
         } else {
             Arc::new(NoClientAuth)
         };
-        let members = Arc::new(Members::new(roots, &provider));
+        let members = Arc::new(NodeVerifier::new(roots, &provider));
         let clients = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(failed)?
@@ -108,7 +108,7 @@ impl Files {
         let peers = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(failed)?
-            .with_client_cert_verifier(Arc::<Members>::clone(&members))
+            .with_client_cert_verifier(Arc::<NodeVerifier>::clone(&members))
             .with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own));
         let dialled = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -125,8 +125,8 @@ impl Files {
     }
 }
 
-/// Warns if the key is no secret.
-pub(super) fn check_rights(settings: &TlsSettings) {
+/// Warns if other users can read the key.
+pub(super) fn check_permissions(settings: &TlsSettings) {
     let key = settings.key.display();
     // Its group is often that of the service.
     if std::fs::metadata(&settings.key).is_ok_and(|metadata| metadata.mode() & 0o007 != 0) {

@@ -1,21 +1,24 @@
-//! Servers to measure, started for it on this machine: ours, and those of others.
+//! Starts the servers under test on this machine: steadfast, etcd and Redis.
 //!
 //! ```text
-//!   mod        a fleet: servers that belong together, and where they listen
+//!   mod        a fleet (one cluster of servers) and its specification
 //!   start      how each kind is started, with equal durability
-//!   spec       what is typed to have one: steadfast:shards=1
-//!   process    a process, and the directory of all
+//!   process    child processes and their temporary directory
 //! ```
+//!
+//! A [`Spec`] names them on the command line: `etcd`, `steadfast:shards=1,nodes=1`.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rand::RngExt;
 
+use self::process::{Scratch, Server};
 use crate::clock::{self, Nanos, SECOND};
 use crate::error::BenchError;
 use crate::machine::Usage;
@@ -24,17 +27,13 @@ use crate::target::{Endpoint, Route, Target};
 use crate::wire::{Protocol, Shape};
 
 pub(crate) mod process;
-pub(crate) mod spec;
 mod start;
 
-use process::{Scratch, Server};
-use spec::{Kind, Spec};
-
 /// How long servers may take until they are ready.
-const PATIENCE: Nanos = 60 * SECOND;
-/// Time between two looks at them.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// Where ports are looked for: below those that the system gives to connections.
+const STARTUP_TIMEOUT: Nanos = 60 * SECOND;
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The port range, below the ephemeral ports.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// Kinds of file systems that keep nothing on a disk: tmpfs and ramfs.
 const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
@@ -43,7 +42,7 @@ const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 #[derive(Debug)]
 pub(crate) struct Site<'a> {
     scratch: Scratch,
-    /// Someone wants it all to end.
+    /// Set to interrupt everything.
     pub(crate) stop: &'a AtomicBool,
 }
 
@@ -54,14 +53,14 @@ pub(crate) struct Fleet {
     pub(crate) kind: Kind,
     servers: Vec<Server>,
     /// Where clients reach them.
-    doors: Vec<Listener>,
+    listeners: Vec<Listener>,
 }
 
 /// What servers speak at some of their ports.
 #[derive(Clone, Debug)]
 struct Listener {
     protocol: Protocol,
-    /// The way that clients take who come here. `None`: any.
+    /// The routing that clients of this listener use. `None`: any.
     route: Option<Route>,
     endpoints: Vec<Endpoint>,
 }
@@ -120,36 +119,37 @@ impl<'a> Site<'a> {
         self.scratch.path.join(name.replace([' ', '/', ':', ','], "-"))
     }
 
-    /// Waits until `look` returns something. Fails when a server ends, or when it takes too long.
+    /// Polls until `look` returns something. Fails if a server exits, or on timeout.
     fn until<T>(
         &self,
         servers: &mut [Server],
         what: &str,
-        mut look: impl FnMut() -> Result<T, String>,
+        mut poll: impl FnMut() -> Result<T, String>,
     ) -> Result<T, BenchError> {
-        let deadline = clock::now() + PATIENCE;
+        let deadline = clock::now() + STARTUP_TIMEOUT;
         loop {
-            let missing = match look() {
+            let missing = match poll() {
                 Ok(found) => return Ok(found),
                 Err(missing) => missing,
             };
             if let Some(died) = servers.iter_mut().find_map(Server::died) {
                 return Err(died);
             }
-            self.go_on()?;
+            self.check_interrupted()?;
             if deadline <= clock::now() {
-                let what = format!("{what}, but not within {} s: {missing}", PATIENCE / SECOND);
+                let what =
+                    format!("{what}, but not within {} s: {missing}", STARTUP_TIMEOUT / SECOND);
                 return Err(BenchError::unavailable(
                     what,
                     "see whether the machine is busy, then try again",
                 ));
             }
-            clock::pause(LOOK_INTERVAL);
+            clock::pause(POLL_INTERVAL);
         }
     }
 
-    /// Fails if someone wants it all to end.
-    pub(crate) fn go_on(&self) -> Result<(), BenchError> {
+    /// Fails if interrupted.
+    pub(crate) fn check_interrupted(&self) -> Result<(), BenchError> {
         if self.stop.load(Ordering::Relaxed) {
             let next = "start it again; all servers that were started for it are ended";
             return Err(BenchError::unexpected("interrupted", next));
@@ -177,18 +177,19 @@ impl Fleet {
         route: Route,
         shape: &Shape,
     ) -> Result<(Target, Shape), BenchError> {
-        let fits = |door: &&Listener| {
-            protocols.contains(&door.protocol) && door.route.is_none_or(|only| only == route)
+        let fits = |listener: &&Listener| {
+            protocols.contains(&listener.protocol)
+                && listener.route.is_none_or(|only| only == route)
         };
-        let door = self.doors.iter().find(fits).ok_or_else(|| {
+        let listener = self.listeners.iter().find(fits).ok_or_else(|| {
             BenchError::usage(format!("{} does not speak {protocols:?}", self.name), "see --help")
         })?;
         // Servers that stand alone, and followers that only copy, have nobody to route to.
         let leads = matches!(self.kind, Kind::Steadfast | Kind::Etcd) && route == Route::Leader;
         let route = if leads { Route::Leader } else { Route::Any };
         let replicas = u32::from(self.kind == Kind::Redis);
-        let shape = Shape { protocol: door.protocol, replicas, ..shape.clone() };
-        Ok((Target::routed(door.endpoints.clone(), route, &shape)?, shape))
+        let shape = Shape { protocol: listener.protocol, replicas, ..shape.clone() };
+        Ok((Target::routed(listener.endpoints.clone(), route, &shape)?, shape))
     }
 
     /// Returns how many servers it has.
@@ -210,7 +211,7 @@ impl Fleet {
             Kind::Etcd => "etcd_disk_wal_fsync_duration_seconds_count",
             Kind::Redis | Kind::RedisAlone | Kind::Bare => return None,
         };
-        let metrics = self.doors.first()?.endpoints.iter().map(|endpoint| {
+        let metrics = self.listeners.first()?.endpoints.iter().map(|endpoint| {
             let text = String::from_utf8(endpoint.ask("/metrics", None, "").ok()?).ok()?;
             let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             value?.split(' ').next()?.parse::<f64>().ok()
@@ -218,17 +219,138 @@ impl Fleet {
         metrics.sum()
     }
 
-    /// Ends a server in order, starts it again as it was, and returns how long that took until it was ready.
+    /// Restarts a server gracefully and returns how long it took to be ready.
     pub(crate) fn restart(&mut self, site: &Site<'_>) -> Result<Nanos, BenchError> {
         start::again(self, site)
     }
 }
 
-/// Returns the first of so many ports in a row that nobody has.
+/// Returns the first of this many ports in a row that nobody has.
 fn ports(count: u16) -> Result<u16, BenchError> {
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let mut random = rand::rng();
     let mut bases = (0..1_000).map(|_| random.random_range(PORTS.start..PORTS.end - count));
     let free = bases.find(|base| (*base..base + count).all(is_free));
     free.ok_or_else(|| BenchError::unexpected("no ports are free", "end what listens: ss -ltnp"))
+}
+
+/// What servers are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Steadfast,
+    Etcd,
+    /// A primary with two replicas that write all to their disks before they answer.
+    Redis,
+    /// One that keeps nothing.
+    RedisAlone,
+    /// `examples/bare.rs`: HTTP and a map, and nothing else.
+    Bare,
+}
+
+/// Servers to start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Spec {
+    /// As it was typed.
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+    /// The program, if it is not the one that is found by itself.
+    pub(crate) binary: Option<PathBuf>,
+    pub(crate) shards: u32,
+    pub(crate) nodes: u16,
+    /// Whether clients and nodes speak TLS.
+    pub(crate) tls: bool,
+    /// The cluster's eviction policy.
+    pub(crate) eviction: Option<String>,
+    /// What else nodes are told, as variables of their environment.
+    pub(crate) settings: Vec<(String, String)>,
+}
+
+impl FromStr for Spec {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, settings) = text.split_once(':').unwrap_or((text, ""));
+        let kind = match name {
+            "steadfast" => Kind::Steadfast,
+            "etcd" => Kind::Etcd,
+            "redis" => Kind::Redis,
+            "bare" => Kind::Bare,
+            _ => return Err("it must be steadfast, etcd, redis or bare".to_owned()),
+        };
+        let mut spec = Self {
+            name: text.to_owned(),
+            kind,
+            binary: None,
+            shards: 6,
+            nodes: 3,
+            tls: false,
+            eviction: None,
+            settings: Vec::new(),
+        };
+        for setting in settings.split(',').filter(|it| !it.is_empty()) {
+            let (key, value) =
+                setting.split_once('=').ok_or("write settings as shards=6,nodes=3")?;
+            let no_number = |_| format!("{key} is a number");
+            match key {
+                "binary" => spec.binary = Some(value.into()),
+                _ if kind != Kind::Steadfast => {
+                    return Err(format!("{} takes binary=PATH alone", kind.name()));
+                }
+                "shards" => spec.shards = value.parse().map_err(no_number)?,
+                "tls" => spec.tls = value.parse().or(Err("tls is true or false"))?,
+                "eviction" => spec.eviction = Some(value.to_owned()),
+                "nodes" => spec.nodes = value.parse().map_err(no_number)?,
+                _ => {
+                    let variable = format!("STEADFAST_{}", key.to_ascii_uppercase());
+                    spec.settings.push((variable, value.to_owned()));
+                }
+            }
+        }
+        if spec.shards == 0 || !matches!(spec.nodes, 1 | 3..=9) {
+            return Err("there are 1 node or 3 to 9, and at least one shard".to_owned());
+        }
+        Ok(spec)
+    }
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Steadfast => "steadfast",
+            Self::Etcd => "etcd",
+            Self::Redis | Self::RedisAlone => "redis",
+            Self::Bare => "bare",
+        }
+    }
+}
+
+impl Spec {
+    /// Returns what has to be started for this: Redis is measured in two forms, by what is asked of it.
+    pub(crate) fn each(self) -> Vec<Self> {
+        if self.kind != Kind::Redis {
+            return vec![self];
+        }
+        let alone =
+            Self { name: format!("{} alone", self.name), kind: Kind::RedisAlone, ..self.clone() };
+        vec![self, alone]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_named_with_their_settings() {
+        let spec: Spec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB".parse().expect("good");
+        assert_eq!((spec.shards, spec.nodes), (48, 1));
+        assert_eq!(spec.settings, [("STEADFAST_SEGMENT_BYTES".to_owned(), "16MiB".to_owned())]);
+        let redis: Spec = "redis:binary=/opt/redis".parse().expect("good");
+        assert_eq!(redis.each().len(), 2);
+        for bad in
+            ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"]
+        {
+            assert!(bad.parse::<Spec>().is_err(), "{bad}");
+        }
+    }
 }

@@ -13,7 +13,7 @@ use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::data::Data;
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const BATCH_HELP: &str = "\
 Carries out many operations, each by itself: those on keys of one slot in order.
 
@@ -43,7 +43,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let bytes = write::read_text(&self.operations, BYTES_MAX, "a batch")?;
         let ops = parse(&bytes)?;
@@ -91,7 +91,7 @@ fn key(op: &Op) -> Vec<u8> {
     }
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const TXN_HELP: &str = "\
 Changes several keys at once: all operations take effect, with one version, or none does. The keys
 must be in one slot, as those are whose text between the first braces is the same.
@@ -119,7 +119,7 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let bytes = write::read_text(&self.transaction, TXN_BYTES_MAX, "a transaction")?;
         let request = parse_txn(&bytes)?;
@@ -137,7 +137,7 @@ fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CommandError> {
     })
 }
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const DO_HELP: &str = "\
 Carries out any operation on data, in the words that Redis has for it.
 
@@ -159,17 +159,16 @@ pub struct Do {
 }
 
 impl Do {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| word.as_bytes()).collect();
-        let done = client.command(&words).await.map_err(in_words_of_a_shell)?;
+        let done = client.command(&words).await.map_err(for_shell)?;
         Ok(Output::Data(Data::Commanded(done)))
     }
 }
 
-/// Returns the same error without what is for programs alone: the word that Redis has before each, and,
-/// where the words are wrong, the request that shows better ones.
-fn in_words_of_a_shell(mut error: ClientError) -> CommandError {
+/// Strips what is only for programs from an error: Redis's error prefix and the example request.
+fn for_shell(mut error: ClientError) -> CommandError {
     let ClientError::Problem { problem, .. } = &mut error else { return error.into() };
     if let Some(detail) = problem.detail.strip_prefix("ERR ") {
         problem.detail = detail.to_owned();
@@ -208,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_says_to_programs_is_said_to_people() {
+    fn redis_errors_are_reworded_for_the_shell() {
         for (code, detail, expected) in [
             ("bad-command", "ERR unknown command 'GTE'", "unknown command 'GTE'"),
             ("command-failed", "ERR no such key", "Nothing was changed: no such key"),
@@ -219,7 +218,7 @@ mod tests {
                 "outcome": "not_applied", "retry": "never",
             }))
             .expect("a problem");
-            let error = in_words_of_a_shell(ClientError::Problem {
+            let error = for_shell(ClientError::Problem {
                 endpoint: String::new(),
                 headers: Box::default(),
                 problem: Box::new(problem),

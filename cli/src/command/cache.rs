@@ -1,15 +1,17 @@
-//! `steadfast cache` and `steadfast keys`: how the cluster does as a cache.
+//! `steadfast cache`, `steadfast keys` and `steadfast namespace`
 
 use futures_util::future::join_all;
 
 use super::CommandError;
 use super::cluster::survey::survey;
 use crate::api::cache::Rank;
+use crate::api::cluster::POLICIES;
+use crate::api::namespace::NamespaceRequest;
 use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::cache::{CacheReport, TopReport};
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const HELP: &str = "\
 Shows how well the cluster does as a cache.
 
@@ -28,7 +30,7 @@ Examples:
 Counts are since the nodes started; a namespace's evictions, since it was created.
 Each node that answers tells of the shards that it leads.";
 
-/// What `--help` says first.
+/// The long help text.
 pub(super) const KEYS_HELP: &str = "\
 Shows which keys are largest, or used most.
 
@@ -65,7 +67,7 @@ pub struct Keys {
 }
 
 impl Cache {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let Self::Status = self;
         let (views, silent) =
@@ -75,7 +77,7 @@ impl Cache {
 }
 
 impl Keys {
-    /// Carries it out.
+    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let rank = if self.hot { Rank::Uses } else { Rank::Bytes };
         let count = usize::from(self.limit);
@@ -85,7 +87,7 @@ impl Keys {
     }
 }
 
-/// Asks all nodes the same. Returns what they say, and who did not answer and why. If nobody does, that is the error.
+/// Queries all nodes. Returns their responses and the failures, or an error if none responds.
 async fn ask<T>(
     client: &Client,
     question: &impl AsyncFn(&str) -> Result<T, ClientError>,
@@ -109,5 +111,65 @@ async fn ask<T>(
     match last {
         Some(error) if told.is_empty() => Err(error.into()),
         _ => Ok((told, silent)),
+    }
+}
+
+/// The long help text.
+pub(super) const NAMESPACE_HELP: &str = "\
+Gives a key prefix its own quota, eviction policy, default time to live and largest value.
+
+Examples:
+  steadfast namespace set pages --prefix page: --quota 1GiB --policy lru --default-ttl 1h
+  steadfast namespace set locks --prefix lock: --policy noeviction
+  steadfast namespace list
+  steadfast namespace delete pages
+  steadfast cache status                        what each holds";
+
+/// The commands about namespaces.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Namespace {
+    /// List namespaces
+    #[command(long_about = NAMESPACE_HELP)]
+    List,
+    /// Create a namespace, or replace all its settings
+    #[command(long_about = NAMESPACE_HELP)]
+    Set {
+        /// The namespace
+        name: String,
+        /// What its keys start with
+        #[arg(long)]
+        prefix: String,
+        /// Most memory for its keys, such as 512MiB; each shard gets an equal share
+        #[arg(long, value_name = "SIZE")]
+        quota: Option<String>,
+        /// Which of its keys may be evicted [default: none at the quota; on a full node, as the cluster's policy says]
+        #[arg(long, value_parser = POLICIES)]
+        policy: Option<String>,
+        /// Time to live of keys that are written without one, such as 30m
+        #[arg(long, value_name = "DURATION")]
+        default_ttl: Option<String>,
+        /// Largest string or whole collection, such as 64KiB
+        #[arg(long, value_name = "SIZE")]
+        max_value: Option<String>,
+    },
+    /// Delete a namespace; its keys stay
+    #[command(long_about = NAMESPACE_HELP)]
+    Delete {
+        /// The namespace
+        name: String,
+    },
+}
+
+impl Namespace {
+    /// Runs the command.
+    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+        Ok(Output::Namespaces(match self {
+            Self::List => client.namespaces().await?,
+            Self::Set { name, prefix, quota, policy, default_ttl, max_value } => {
+                let settings = NamespaceRequest { prefix, quota, policy, default_ttl, max_value };
+                client.set_namespace(&name, &settings).await?
+            }
+            Self::Delete { name } => client.delete_namespace(&name).await?,
+        }))
     }
 }

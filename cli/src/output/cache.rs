@@ -1,4 +1,4 @@
-//! How the cluster does as a cache, printed.
+//! Prints cache statistics, top keys and namespaces.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,16 @@ use serde::Serialize;
 use super::style::Style;
 use super::tables::fitted;
 use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
-use crate::api::namespace::NamespaceStats;
+use crate::api::duration::format_ms;
+use crate::api::namespace::{NamespaceStats, NamespacesView};
 
 /// Bytes of a MiB.
 const MIB: f64 = (1 << 20) as f64;
 
-/// How the whole cluster does.
+/// Cache statistics of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct CacheReport {
-    /// Which keys go when a node is full.
+    /// The eviction policy.
     pub policy: String,
     /// The part of all reads that found something. `None`: nobody has read.
     pub hit_ratio: Option<f64>,
@@ -29,9 +30,9 @@ pub struct CacheReport {
     pub bytes: u64,
     /// How full the fullest node is, from 0 to 1. `None`: none has a bound.
     pub fullest: Option<f64>,
-    /// Keys that went to make room, since the nodes started.
+    /// Keys evicted since the nodes started.
     pub evicted: u64,
-    /// Those that went because their time was over.
+    /// Keys expired.
     pub expired: u64,
     /// The counts of each namespace, by name.
     pub namespaces: BTreeMap<String, NamespaceStats>,
@@ -39,10 +40,10 @@ pub struct CacheReport {
     pub silent: Vec<String>,
 }
 
-/// The keys that stand out.
+/// The largest or most used keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TopReport {
-    /// Those keys, the first first.
+    /// Those keys, in rank order.
     pub keys: Vec<TopKey>,
     /// Nodes that did not answer, and why: keys of theirs are missing here.
     pub silent: Vec<String>,
@@ -78,7 +79,7 @@ impl CacheReport {
         }
     }
 
-    /// Returns it for people.
+    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         let percent = |part: f64| format!("{:.1} %", part * 100.0);
         let ratio = self.hit_ratio.map_or("no reads yet".to_owned(), |ratio| {
@@ -120,7 +121,7 @@ impl TopReport {
         Self { keys, silent }
     }
 
-    /// Returns it for people.
+    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         let row = |it: &TopKey| {
             let key = it.key.clone().or_else(|| it.key64.as_ref().map(|it| format!("key64:{it}")));
@@ -142,12 +143,44 @@ pub(super) fn missing(silent: &[String]) -> Option<String> {
     (!silent.is_empty()).then(|| format!("no answer from {}", silent.join(", ")))
 }
 
+/// Returns them for people.
+pub(super) fn namespace_table(view: &NamespacesView, style: Style) -> String {
+    if view.namespaces.is_empty() {
+        return "no namespaces".to_owned();
+    }
+    let rows = view.namespaces.iter().map(|(name, it)| {
+        let settings = [
+            it.quota_bytes.map(exact_size),
+            it.policy.clone(),
+            it.default_ttl_ms.map(format_ms),
+            it.max_value_bytes.map(exact_size),
+        ];
+        let settings = settings.map(|setting| setting.unwrap_or_else(|| "-".to_owned()));
+        [name.clone(), it.prefix.clone()].into_iter().chain(settings).collect()
+    });
+    let header = ["NAMESPACE", "PREFIX", "QUOTA", "POLICY", "DEFAULT TTL", "MAX VALUE"];
+    fitted(&header, rows.collect(), &[], style)
+}
+
+/// Returns their names, for scripts.
+pub(super) fn namespace_names(view: &NamespacesView) -> Vec<u8> {
+    view.namespaces.keys().flat_map(|name| [name.as_bytes(), b"\n"].concat()).collect()
+}
+
+/// Writes a size in the largest unit that loses nothing.
+fn exact_size(bytes: u64) -> String {
+    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    let (shift, unit) =
+        units.find(|(shift, _)| *shift <= bytes.trailing_zeros()).unwrap_or((0, "B"));
+    format!("{}{unit}", bytes >> shift)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_nodes_say_is_summed_up() {
+    fn node_statistics_are_summed() {
         let view = |hits, memory_bytes| CacheView {
             policy: "allkeys-lfu".to_owned(),
             memory_bytes,
@@ -172,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_stand_out_are_those_of_all_nodes() {
+    fn top_keys_are_merged_from_all_nodes() {
         let top = |name: &str, bytes, uses| TopKeys {
             keys: vec![TopKey { key: Some(name.to_owned()), key64: None, bytes, uses }],
         };

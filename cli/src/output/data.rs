@@ -1,13 +1,14 @@
-//! Results of commands about keys, beyond one value read, stored or deleted.
+//! Prints the results of multi-key commands, counters, exports and imports.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::skipped::SkippedKeys;
 use super::style::Style;
 use super::{json_facts, put_bytes, tables, visible};
+use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::ImportAnswer;
 use crate::api::command::Word;
 use crate::api::duration::format_ms;
@@ -30,23 +31,23 @@ pub enum Data {
         /// The sum.
         counted: Counted,
     },
-    /// A transaction was carried out.
+    /// A transaction was executed.
     Transacted(Transacted),
     /// Many keys were read.
     Many {
         /// Which ones.
         keys: Vec<Vec<u8>>,
-        /// What came of each.
+        /// The result of each.
         answer: ManyAnswer,
     },
-    /// Many operations were carried out.
+    /// Many operations were executed.
     Batched {
         /// The key of each.
         keys: Vec<Vec<u8>>,
-        /// What came of each.
+        /// The result of each.
         results: Vec<Item>,
     },
-    /// An operation was carried out.
+    /// An operation was executed.
     Commanded(Commanded),
     /// Keys were exported.
     Exported {
@@ -93,7 +94,7 @@ impl Data {
         }
     }
 
-    pub(super) fn talk(&self) -> Option<String> {
+    pub(super) fn remarks(&self) -> Option<String> {
         match self {
             Self::Transacted(done) if !done.answer.succeeded => {
                 Some("a condition did not hold: what `else` says was carried out".to_owned())
@@ -109,7 +110,7 @@ impl Data {
             Self::Commanded(done) if done.result == Word::Nil => {
                 Some("the answer is nothing: no such key, or it was not to be changed".to_owned())
             }
-            Self::Imported(_, left) => left.talk(),
+            Self::Imported(_, left) => left.remarks(),
             Self::Counted { .. }
             | Self::Transacted(_)
             | Self::Commanded(_)
@@ -182,7 +183,7 @@ impl Data {
                 let revision = done.answer.revision.map(|revision| revision.0.to_string());
                 revision.unwrap_or_default().into_bytes()
             }
-            // No value needs an end of its own, and a text has no NUL.
+            // NUL-terminated, because values may contain newlines and text has no NUL.
             Self::Many { answer, .. } => {
                 answer.results.iter().map(value_bytes).collect::<Vec<_>>().join(&0)
             }
@@ -250,7 +251,7 @@ fn as_of(staleness_ms: Option<u64>) -> String {
     staleness_ms.map(said).unwrap_or_default()
 }
 
-/// Returns an answer's parts, of which a list has several. Nothing has none; in a list it keeps its place.
+/// Flattens a reply. A top-level nil has no parts; inside a list it keeps its position.
 fn words(word: &Word) -> Vec<Option<Vec<u8>>> {
     let part = |word: &Word| if *word == Word::Nil { vec![None] } else { words(word) };
     match word {
@@ -260,7 +261,7 @@ fn words(word: &Word) -> Vec<Option<Vec<u8>>> {
     }
 }
 
-/// Returns what to exit with where many operations were carried out: an unknown outcome is worst.
+/// Returns the exit code where many operations were executed: an unknown outcome is worst.
 fn worst(results: &[Item]) -> Exit {
     if results.iter().any(|item| item.outcome == ItemOutcome::Unknown) {
         return Exit::OutcomeUnknown;
@@ -284,7 +285,7 @@ fn failed(keys: &[Vec<u8>], results: &[Item]) -> Option<String> {
     (!failed.is_empty()).then(|| failed.join("\n"))
 }
 
-/// Returns what came of many, each with its key.
+/// Returns the result of many, each with its key.
 fn json_items(keys: &[Vec<u8>], results: &[Item]) -> Value {
     let item = |(key, item): (&Vec<u8>, &Item)| {
         let mut object = json!(item);
@@ -295,7 +296,7 @@ fn json_items(keys: &[Vec<u8>], results: &[Item]) -> Value {
     json!({ "results": results })
 }
 
-/// Returns a text, or the base64url of what is none, for people.
+/// Returns a text, or the base64url of what is none, for display.
 fn text_or_base64(text: Option<&String>, base64: Option<&String>) -> String {
     match (text, base64) {
         (Some(text), _) => text.clone(),
@@ -322,7 +323,7 @@ fn value_bytes(item: &Item) -> Vec<u8> {
     }
 }
 
-/// Returns what was read of one of many keys, for people.
+/// Returns what was read of one of many keys, for display.
 fn item_line(item: &Item) -> String {
     match (&item.result, &item.problem) {
         (Some(OpResult::Get(GetResult { value: Some(text), .. })), _) => text.clone(),
@@ -338,7 +339,7 @@ fn deleted(result: &DeleteResult) -> &'static str {
     if result.existed { "deleted" } else { "was not there" }
 }
 
-/// Returns what came of one operation, for people.
+/// Returns the result of one operation, for display.
 fn line(result: &OpResult) -> String {
     match result {
         OpResult::Get(GetResult { found: false, .. }) => "get     not there".to_owned(),
@@ -372,4 +373,111 @@ fn write_list(
     };
     let rows = items.map(|item| vec![key(item), value(item)]).collect();
     writeln!(out, "{}", tables::fitted(&["KEY", "VALUE"], rows, &[], style))
+}
+
+/// Maximum names that are kept for one reason.
+const NAMES_MAX: usize = 1_000;
+/// How much is kept of a name that no key can have here.
+const LONG_NAME_BYTES: usize = 64;
+/// Maximum names that are printed.
+const NAMES_SHOWN: usize = 10;
+/// Maximum reasons. What is beyond counts for the last one.
+const REASONS_MAX: usize = 30;
+
+/// What was left out, by reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct SkippedKeys(Vec<Reason>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Reason {
+    /// The reason, as it follows "keys", such as "of type hash".
+    why: String,
+    keys: u64,
+    /// The first of them, as a terminal may show them.
+    names: Vec<String>,
+}
+
+impl SkippedKeys {
+    /// Whether everything was taken.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Counts a key. `why` follows "keys" in the message.
+    pub fn add(&mut self, why: &str, key: &[u8]) {
+        let reason = self.reason(why);
+        reason.keys += 1;
+        if reason.names.len() < NAMES_MAX {
+            let is_long = KEY_BYTES_MAX < key.len();
+            let (name, cut) = if is_long { (&key[..LONG_NAME_BYTES], "...") } else { (key, "") };
+            reason.names.push(visible::line(name) + cut);
+        }
+    }
+
+    /// Counts keys whose names are not known.
+    pub fn add_unnamed(&mut self, why: &str, keys: u64) {
+        self.reason(why).keys += keys;
+    }
+
+    fn reason(&mut self, why: &str) -> &mut Reason {
+        let known = self.0.iter().position(|reason| reason.why == why);
+        let at = known.unwrap_or_else(|| {
+            if self.0.len() == REASONS_MAX {
+                return REASONS_MAX - 1;
+            }
+            let is_last = self.0.len() == REASONS_MAX - 1;
+            let why = if is_last { "for other reasons" } else { why }.to_owned();
+            self.0.push(Reason { why, keys: 0, names: Vec::new() });
+            self.0.len() - 1
+        });
+        &mut self.0[at]
+    }
+
+    /// Says what was left out, a line for each reason.
+    pub(crate) fn remarks(&self) -> Option<String> {
+        let said = |Reason { why, keys, names }: &Reason| {
+            let noun = if *keys == 1 { "key" } else { "keys" };
+            let said = names[..names.len().min(NAMES_SHOWN)].join(", ");
+            let colon = if said.is_empty() { "" } else { ": " };
+            let more = match keys - names.len().min(NAMES_SHOWN) as u64 {
+                more if 0 < more && !said.is_empty() => format!(" and {more} more"),
+                _ => String::new(),
+            };
+            format!("left out {keys} {noun} {why}{colon}{said}{more}")
+        };
+        let lines: Vec<_> = self.0.iter().map(said).collect();
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_keys_are_counted_and_named_within_limits() {
+        let mut left = SkippedKeys::default();
+        assert_eq!((left.is_empty(), left.remarks()), (true, None));
+        left.add("of type hash", b"a\x1b\xff");
+        left.add_unnamed("of database 3", 2);
+        for i in 0..2_000 {
+            left.add("of type list", format!("l{i}").as_bytes());
+        }
+        left.add("with a long name", &[b'k'; 1 << 20]);
+        let said = left.remarks().expect("something is left out");
+        let lines: Vec<_> = said.lines().collect();
+        assert_eq!(lines[0], r"left out 1 key of type hash: a\x1b\xff");
+        assert_eq!(lines[1], "left out 2 keys of database 3");
+        assert!(lines[2].starts_with("left out 2000 keys of type list: l0, l1, "), "{said}");
+        assert!(lines[2].ends_with(", l9 and 1990 more"), "{said}");
+        assert!(lines[3].len() < 110 && lines[3].ends_with("k..."), "{said}");
+        assert_eq!(left.0[2].names.len(), NAMES_MAX);
+
+        (0..100).for_each(|i| left.add(&format!("of type t{i}"), b"k"));
+        assert_eq!(left.0.len(), REASONS_MAX);
+        assert_eq!(left.0.iter().map(|reason| reason.keys).sum::<u64>(), 2_104);
+        let kept = serde_json::to_string(&left).expect("strings and numbers");
+        assert_eq!(serde_json::from_str::<SkippedKeys>(&kept).expect("it was kept"), left);
+    }
 }

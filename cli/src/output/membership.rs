@@ -1,13 +1,12 @@
-//! Results of commands that change who belongs to the cluster.
+//! Prints the results of membership changes.
 
 use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::nodes::size;
 use super::style::Style;
-use super::tables;
+use super::tables::{self, size};
 use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, State};
 use crate::client::membership::Change;
 use crate::exit::Exit;
@@ -22,7 +21,7 @@ pub enum Membership {
         /// What it would do.
         plan: Plan,
     },
-    /// There was nothing to begin.
+    /// There was nothing to start.
     Already(Already),
     /// Something was asked for.
     Asked {
@@ -31,7 +30,7 @@ pub enum Membership {
         /// Whether its end was waited for.
         waited: bool,
     },
-    /// What was asked for of late, the latest last.
+    /// Recent operations, oldest first.
     History(Vec<Operation>),
 }
 
@@ -48,7 +47,7 @@ impl Membership {
         }
     }
 
-    pub(super) fn talk(&self) -> Option<String> {
+    pub(super) fn remarks(&self) -> Option<String> {
         match self {
             Self::Already(already) => {
                 let mut lines = already.operation.as_ref().map(warnings).unwrap_or_default();
@@ -148,7 +147,7 @@ pub fn remaining(operation: &Operation) -> Option<String> {
     (0 < changes).then(|| format!("{}{bytes}", counted(changes as usize, "change")))
 }
 
-/// Asks whether a change is meant.
+/// Returns the confirmation prompt.
 pub fn question(change: &Change) -> String {
     match change {
         Change::Add { peer } => format!("Take the node at {peer} in?"),

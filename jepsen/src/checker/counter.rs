@@ -1,17 +1,20 @@
-//! Is each increment counted once?
+//! The counter checker: each increment is counted exactly once.
 //!
-//! Counters go up by one, so an answer says where its operation stands: whoever is told `n` made the `n`th
-//! increment that took effect, and whoever reads `n` came between it and the next. That is one order for all
-//! operations of a counter. It is legal if
+//! Counters grow by one, so a result fixes its operation's position: an increment that returns `n`
+//! was the `n`th to take effect, and a read of `n` lies between it and the next. This order is
+//! legal if
 //!
-//! 1. no two increments are told the same sum;
-//! 2. each sum that nobody was told, below one that somebody saw, is of an increment with an unknown outcome.
-//!    Of these the one that began first is taken first, which is as good as any: it fits wherever a later one
-//!    does. One too few means that something was counted twice, or although it was refused;
-//! 3. no operation stands behind one that began after it had ended: so nothing that was acknowledged is lost.
+//! 1. no two increments return the same sum;
+//! 2. each sum that no increment returned, below an observed one, belongs to an indeterminate
+//!    increment. These are used earliest first, which is optimal: an earlier one fits wherever a
+//!    later one does. Running out means that an increment was counted twice, or counted although it
+//!    failed;
+//! 3. no operation is ordered after one that was invoked after it completed, so nothing
+//!    acknowledged is lost.
 //!
-//! An order that is legal and respects real time is what linearizability asks for (Herlihy and Wing, 1990), and
-//! there is no other, but for reads of one sum. So this decides each counter, and relies on nothing but values.
+//! A legal order that respects real time is linearizability (Herlihy and Wing, 1990), and this is
+//! the only candidate, up to reads of the same sum. So the check is complete and relies only on
+//! values.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +24,8 @@ use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
 /// What is known of one counter.
 #[derive(Debug, Default)]
 pub(super) struct Counter {
-    /// Increments, and then reads, by the sum that they were told.
-    pub(super) told: Vec<(u64, bool, usize)>,
+    /// Increments, then reads, by the sum that they returned.
+    pub(super) by_sum: Vec<(u64, bool, usize)>,
     /// Increments with an unknown outcome.
     pub(super) unknown: Vec<usize>,
 }
@@ -41,7 +44,7 @@ pub fn counter(history: &History) -> Option<Finding> {
         match &operation.outcome {
             Outcome::Ok(_, answer) => {
                 let sum = if let Value::One(sum) = answer.value { sum } else { 0 };
-                counter.told.push((sum, is_read, place));
+                counter.by_sum.push((sum, is_read, place));
             }
             Outcome::Open(..) if !is_read => counter.unknown.push(place),
             Outcome::Open(..) | Outcome::Fail(..) => {}
@@ -49,8 +52,8 @@ pub fn counter(history: &History) -> Option<Finding> {
     }
     let (mut verdict, mut sum, mut unknown) = (Verdict::Valid, 0, 0);
     for counter in counters.values_mut() {
-        counter.told.sort_unstable();
-        sum += counter.told.last().map_or(0, |last| last.0);
+        counter.by_sum.sort_unstable();
+        sum += counter.by_sum.last().map_or(0, |last| last.0);
         unknown += counter.unknown.len();
         if let Err((why, places)) = counter.check(&history.operations) {
             let found = CounterExample::of(history, why, places);
@@ -63,32 +66,35 @@ pub fn counter(history: &History) -> Option<Finding> {
 }
 
 impl Counter {
-    /// Goes through the one order that there can be.
+    /// Checks the only possible order.
     pub(super) fn check(&self, operations: &[Operation]) -> Result<(), (String, Vec<usize>)> {
         let mut unknown = self.unknown.iter();
         // The sum so far, and which operation so far began last.
         let (mut sum, mut latest) = (0, None::<usize>);
-        for &(told, is_read, place) in &self.told {
-            // Its own increment is the last before the sum that it was told.
-            let missing = told.saturating_sub(sum + u64::from(!is_read));
+        for &(result, is_read, place) in &self.by_sum {
+            // Its own increment is the last one before the sum that it returned.
+            let missing = result.saturating_sub(sum + u64::from(!is_read));
             let began_last = |one: &usize| operations[*one].call.index;
             for _ in 0..missing {
                 let Some(&other) = unknown.next() else {
                     let why =
-                        format!("it was told {told}, where {sum} increments can have been made");
+                        format!("it was told {result}, where {sum} increments can have been made");
                     return Err((why, latest.into_iter().chain([place]).collect()));
                 };
                 latest = latest.into_iter().chain([other]).max_by_key(began_last);
                 sum += 1;
             }
-            if !is_read && told <= sum {
-                return Err((format!("two increments were told {told}"), self.increments_to(told)));
+            if !is_read && result <= sum {
+                return Err((
+                    format!("two increments were told {result}"),
+                    self.increments_to(result),
+                ));
             }
-            sum = told;
+            sum = result;
             if let Some(later) = latest.filter(|it| operations[place].end_index() < began_last(it))
             {
                 let why = format!(
-                    "it was told {told}, and one that began after it had ended was told no more"
+                    "it was told {result}, and one that began after it had ended was told no more"
                 );
                 return Err((why, vec![later, place]));
             }
@@ -98,7 +104,7 @@ impl Counter {
     }
 
     fn increments_to(&self, sum: u64) -> Vec<usize> {
-        let told = self.told.iter().filter(|(told, is_read, _)| *told == sum && !is_read);
-        told.map(|(.., place)| *place).collect()
+        let found = self.by_sum.iter().filter(|(result, is_read, _)| *result == sum && !is_read);
+        found.map(|(.., place)| *place).collect()
     }
 }

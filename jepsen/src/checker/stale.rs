@@ -1,22 +1,21 @@
-//! Is a stale answer no older than it admits, and not from the future?
+//! The stale-read checker: a response is no older than it declares, and not from the future.
 //!
-//! A stale read promises every write that was acknowledged `staleness_ms` before the answer, or
-//! earlier. It was answered at some moment after it was invoked. So, with the shard's count `applied`
-//! of the answer and an allowance for the rate of two clocks:
+//! A stale read promises every write acknowledged at least `staleness_ms` before the response.
+//! Given the response's mutation count `applied` and an allowance for clock drift:
 //!
 //! 1. every mutation of the shard that was acknowledged before `invoked - staleness_ms - allowance` has a
 //!    revision of at most `applied`;
-//! 2. without regard to counts: the value was not certainly replaced by then, that is by a mutation of
-//!    the key that began after the value's own write had ended;
+//! 2. regardless of counts, the value was not definitely overwritten by then, that is by a mutation
+//!    invoked after the value's own write completed;
 //! 3. the value's write began before the read ended;
-//! 4. that there is no value is wrong if one was written for good, and acknowledged by then, and nothing
-//!    may have removed it: each deletion and each write with a ttl, acknowledged or open, had ended
-//!    before that write began, or began after the read had ended. An absence that one of them may
-//!    explain is not checked by this rule, and counted.
+//! 4. an absence is a violation if a write without a ttl was acknowledged by then and nothing can
+//!    have removed it: every delete and every write with a ttl, acknowledged or open, completed
+//!    before that write began or began after the read ended. Absences that these may explain are
+//!    counted but not checked.
 //!
-//! The invocation stands for the moment of the answer, which nobody saw: an answer that was long on its
-//! way is older when it arrives, rightly. So nothing is called too old that may not be. An age that is
-//! not told cannot be checked, and counts as one answer that promises nothing.
+//! The invocation time stands in for the unobservable moment of the response, because a delayed
+//! response is legitimately older on arrival. So there are no false positives. A response that
+//! declares no staleness cannot be checked, and is counted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,8 +31,8 @@ struct Done {
     end: u64,
     end_ns: u64,
     revision: Option<u64>,
-    /// It stored a value for good.
-    for_good: bool,
+    /// It stored a value without a ttl.
+    without_ttl: bool,
     /// It removed one.
     deletes: bool,
     place: usize,
@@ -47,7 +46,7 @@ struct Mutations {
     keys: BTreeMap<KeyId, Vec<Done>>,
     /// Of each key: where what may lead to an absence began and ended.
     removals: BTreeMap<KeyId, Vec<(u64, u64)>>,
-    /// Who writes a value, be it acknowledged or not.
+    /// The writer of each value, acknowledged or not.
     makers: BTreeMap<(KeyId, u64), usize>,
     evicts: bool,
 }
@@ -56,7 +55,7 @@ struct Mutations {
 enum Absence {
     /// None was written in time.
     Explained,
-    /// One was, and may be gone by right.
+    /// One was, and may have been removed legitimately.
     Undecided,
     /// One was, and nothing can have removed it: whose it was.
     Misses(usize),
@@ -108,16 +107,16 @@ impl Mutations {
                 continue;
             }
             let deletes = operation.function == Function::Delete;
-            let for_good = !deletes && operation.ttl_ms.is_none();
+            let without_ttl = !deletes && operation.ttl_ms.is_none();
             let is_done = !matches!(operation.outcome, Outcome::Fail(..));
-            if is_done && !for_good {
+            if is_done && !without_ttl {
                 let span = (operation.call.index, operation.end_index());
                 all.removals.entry(key).or_default().push(span);
             }
             if let Outcome::Ok(end, answer) = &operation.outcome {
                 let (call, end, end_ns) = (operation.call.index, end.index, end.time_ns);
                 let revision = answer.revision;
-                let one = Done { call, end, end_ns, revision, for_good, deletes, place };
+                let one = Done { call, end, end_ns, revision, without_ttl, deletes, place };
                 done.push((answer.shard, key, one));
             }
         }
@@ -178,7 +177,7 @@ impl Mutations {
         (self.makers.get(&(key, value)) != Some(&replaced.place)).then(|| missed(replaced.place))
     }
 
-    /// Whether nobody knows what an absence means, whose answer promises what was acknowledged by then.
+    /// Whether an absence cannot be judged, given what the response promises.
     fn is_undecided(&self, history: &History, place: usize, since_ns: u64) -> bool {
         let Some((key, None, operation)) = seen(history, place) else { return false };
         let Some(done) = self.keys.get(&key) else { return false };
@@ -186,8 +185,8 @@ impl Mutations {
         matches!(self.absence(key, operation, &done[..by_then]), Absence::Undecided)
     }
 
-    /// What to make of an absence, where these were acknowledged in time. Of what was written for good
-    /// that which began last is hardest to remove.
+    /// Classifies an absence, given the writes acknowledged in time. The last invoked write without
+    /// a ttl is the hardest to remove.
     fn absence(&self, key: KeyId, read: &Operation, done: &[Done]) -> Absence {
         if done.iter().all(|done| done.deletes) {
             return Absence::Explained;
@@ -195,8 +194,10 @@ impl Mutations {
         if self.evicts {
             return Absence::Undecided;
         }
-        let for_good = done.iter().filter(|done| done.for_good);
-        let Some(last) = for_good.max_by_key(|done| done.call) else { return Absence::Undecided };
+        let without_ttl = done.iter().filter(|done| done.without_ttl);
+        let Some(last) = without_ttl.max_by_key(|done| done.call) else {
+            return Absence::Undecided;
+        };
         let end = read.end_index();
         let removes = |&(from, until): &(u64, u64)| last.call < until && from < end;
         let removals = self.removals.get(&key);

@@ -1,9 +1,8 @@
-//! A disk of its own for a node: a file with an ext4 file system, mounted through a loop device.
+//! A node's private disk: an ext4 image mounted through a loop device.
 //!
-//! A power cut is a kill, then a shutdown of the file system that writes nothing more, not even its
-//! journal, then a mount anew. What the node wrote and did not sync is gone then, as it is when a
-//! machine loses power; what it synced went through the real page cache and the real journal. It
-//! models no cache inside a disk that ignores flushes, and no torn sectors.
+//! A power cut kills the node, shuts the file system down without flushing even its journal, and
+//! remounts it. Unsynced writes are lost, as in a real power failure; synced ones went through the
+//! real page cache and journal. Disk caches that ignore flushes and torn sectors are not modelled.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,7 +17,7 @@ use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use serde::{Deserialize, Serialize};
 
 use crate::env::system::{
-    FSFREEZE, HostChange, Ledger, MKFS, MOUNT, UMOUNT, is_mounted, off_the_runtime, text,
+    FSFREEZE, HostChange, Ledger, MKFS, MOUNT, UMOUNT, is_mounted, run_blocking, text,
 };
 use crate::env::{EnvError, cannot};
 
@@ -89,7 +88,7 @@ impl Disk {
 
     /// Writes a canary, which the next cut is to take.
     pub fn write_canary(&self) -> io::Result<()> {
-        // Others than last time: where that one was kept, this one must not look as if it was.
+        // New contents each time, so a surviving old canary cannot pass for this one.
         let bytes = rand::random::<[u8; 8]>().repeat(CANARY_BYTES / 8);
         File::create(self.at.join(CANARY))?.write_all(&bytes)
     }
@@ -98,7 +97,7 @@ impl Disk {
     pub async fn cut(&self) -> Result<Lost, EnvError> {
         let before = self.read().await;
         let at = self.at.clone();
-        off_the_runtime(move || shut_down(&at))
+        run_blocking(move || shut_down(&at))
             .await
             .map_err(|error| cannot(&format!("{} is not shut down", self.at.display()), error))?;
         UMOUNT.run(&[text(&self.at)]).await?;
@@ -108,10 +107,10 @@ impl Disk {
 
     async fn read(&self) -> Contents {
         let at = self.at.clone();
-        off_the_runtime(move || Contents::read(&at)).await
+        run_blocking(move || Contents::read(&at)).await
     }
 
-    /// Lets nobody write to it, not even data that is there already.
+    /// Blocks all writeback, including data that is already buffered.
     pub async fn freeze(&self) -> Result<(), EnvError> {
         FSFREEZE.run(&["--freeze", text(&self.at)]).await?;
         Ok(())
@@ -126,7 +125,7 @@ impl Disk {
     /// Fills it, and returns with how many bytes.
     pub async fn fill(&self) -> Result<u64, EnvError> {
         let path = self.at.join(BALLAST);
-        let filled = off_the_runtime(move || fill(&path)).await;
+        let filled = run_blocking(move || fill(&path)).await;
         filled.map_err(|error| cannot(&format!("{} cannot be filled", self.at.display()), error))
     }
 
@@ -339,7 +338,7 @@ fn target(
     }
     let mut batches = batches(&data.join("log"))?;
     batches.retain(|batch| 0 < batch.payload_bytes);
-    // The first is a head, without which a file is none of the log.
+    // The first is the segment header, which identifies the file.
     let middle = 1..batches.len().saturating_sub(1);
     let chosen = match part {
         Part::Tail => batches.pop(),
@@ -402,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_gone_is_counted() {
+    fn lost_bytes_are_counted() {
         let file = |name: &str, blocks: &[u64]| (PathBuf::from(name), blocks.to_vec());
         let before = Contents([file("a", &[1, 2, 3]), file("x/canary", &[4, 5])].into());
         let after = Contents([file("a", &[1, 9]), file("b", &[7])].into());
@@ -446,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bit_flips_in_the_part_that_is_meant() {
+    fn one_bit_flips_in_the_chosen_part() {
         let blocks =
             |from: usize, bytes: usize| from * BLOCK_BYTES + 88..from * BLOCK_BYTES + 88 + bytes;
         for seed in 0..50 {

@@ -1,4 +1,4 @@
-//! One node: the product's own program, started, stopped in its tracks, killed.
+//! One node's process: start, pause and kill.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -19,17 +19,17 @@ use crate::workload::RedisPorts;
 const SEGMENT_ENV: (&str, &str) = ("STEADFAST_SEGMENT_BYTES", "16MiB");
 /// How long a node may take to end when it is asked to.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// What stands before what a node says, each time that it is started.
+/// The marker written to a node's log at each start.
 const START: &str = "--- start";
-/// What a node says, both in one line, that ends because it was taken off the cluster's map.
+/// Two fragments of the log line of a node that exits because it was removed.
 const LEFT: [&str; 2] = ["must not go on", "was taken off the cluster's map"];
-/// Time between two looks at a process.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a node is made of.
+/// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The number of its machine, from 1. A cluster that was just founded gives its nodes the same ids.
+    /// The number of its machine, from 1. It equals the node id right after bootstrap.
     pub id: u32,
     /// Where it listens for clients.
     pub http: SocketAddr,
@@ -43,7 +43,7 @@ pub struct Place {
     pub data: PathBuf,
     /// Where its standard error goes.
     pub log: PathBuf,
-    /// What starts its program where it belongs; the program follows.
+    /// The command prefix that starts the program in its namespace.
     pub prefix: Vec<OsString>,
     /// The program.
     pub program: PathBuf,
@@ -58,9 +58,9 @@ pub struct Node {
     pub place: Place,
     /// How it ended, each time that it did so by itself.
     pub ended: Vec<String>,
-    /// Why it must not go on, in its own words: then it is not started any more.
+    /// Its message if it refused to start; it is not restarted then.
     pub refused: Option<String>,
-    /// It was taken off the cluster's map and ended, as it must. What it has is of no use any more.
+    /// It was removed from the cluster and exited, so its data is useless.
     pub left: bool,
     state: State,
 }
@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Notes that it ended because it must not go on, which is no fault of it.
+    /// Records that it exited by refusing its data, which is correct behaviour.
     pub fn refuse(&mut self, why: String) {
         self.ended.pop();
         self.refused = Some(why);
@@ -153,7 +153,7 @@ impl Node {
         Ok(())
     }
 
-    /// Strikes it dead, as `kill -9` does. Returns whom to wait for, if it had a process.
+    /// Sends SIGKILL. Returns the child to wait for, if any.
     pub fn kill_at_once(&mut self) -> Option<Child> {
         self.reap();
         match std::mem::replace(&mut self.state, State::Down) {
@@ -176,7 +176,7 @@ impl Node {
         process
     }
 
-    /// Stops it in its tracks. Returns its process once that stands; `None` if it has ended meanwhile.
+    /// Sends SIGSTOP. Returns its process once stopped; `None` if it exited meanwhile.
     pub async fn pause(&mut self) -> Option<Process> {
         let State::Up { child, paused } = &mut self.state else { return None };
         if std::mem::replace(paused, true) {
@@ -185,18 +185,18 @@ impl Node {
         signal(child, Signal::STOP);
         let process = self.process()?;
         let deadline = Instant::now() + STOP_MAX;
-        while !process.stands() && Instant::now() < deadline {
-            // One that was taken off the map ends at any time.
+        while !process.is_stopped() && Instant::now() < deadline {
+            // One that was removed from the cluster ends at any time.
             if self.reap() {
                 return None;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Some(process)
     }
 
-    /// Lets it go on, if it is paused.
-    pub fn go_on(&mut self) -> bool {
+    /// Resumes it, if it is paused.
+    pub fn resume(&mut self) -> bool {
         let State::Up { child, paused } = &mut self.state else { return false };
         let was_paused = std::mem::replace(paused, false);
         if was_paused {
@@ -211,7 +211,7 @@ impl Node {
         let Some(ended) = child.try_wait().ok().flatten() else { return false };
         self.state = State::Down;
         let log = fs::read(&self.place.log).unwrap_or_default();
-        if says_it_left(&String::from_utf8_lossy(&log)) {
+        if logged_removal(&String::from_utf8_lossy(&log)) {
             self.left = true;
         } else {
             self.ended.push(ended.to_string());
@@ -220,8 +220,8 @@ impl Node {
     }
 
     /// Asks it to end.
-    pub fn ask_to_end(&mut self) {
-        self.go_on();
+    pub fn terminate(&mut self) {
+        self.resume();
         if let State::Up { child, .. } = &self.state {
             signal(child, Signal::TERM);
         }
@@ -241,7 +241,7 @@ impl Node {
                 self.kill();
                 return false;
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -252,22 +252,21 @@ impl Drop for Node {
     }
 }
 
-/// Returns whether a node said, since it was last started, that it was taken off the cluster's map.
-fn says_it_left(log: &str) -> bool {
+/// Returns whether a node said, since it was last started, that it was removed from the cluster.
+fn logged_removal(log: &str) -> bool {
     let last = log.rsplit(START).next().unwrap_or_default();
     last.lines().any(|line| LEFT.iter().all(|words| line.contains(words)))
 }
 
-/// Signals a child that was not waited for yet, so it cannot be anyone else.
+/// Signals a child that is not reaped yet, so its pid cannot have been reused.
 fn signal(child: &Child, signal: Signal) {
     // It fails if the child has ended, which `reap` notices.
     let _ended = kill_process(Pid::from_child(child), signal);
 }
 
-/// Processes by their id, which the system uses again: an id counts only with the time at which
-/// the process started.
+/// Pids are reused, so a process is identified by its pid and start time.
 ///
-/// A process that is never taken for another.
+/// A process identity that is safe against pid reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// Its id.
@@ -288,7 +287,7 @@ impl Process {
     }
 
     /// Returns whether it is there and not only waiting to be reaped.
-    pub fn lives(self) -> bool {
+    pub fn is_alive(self) -> bool {
         self.state().is_some_and(|state| state != 'Z')
     }
 
@@ -297,15 +296,15 @@ impl Process {
         stat(self.pid).filter(|stat| stat.started == self.started).map(|stat| stat.state)
     }
 
-    /// Returns whether it was stopped: state T, or t where somebody traces it.
-    pub fn stands(self) -> bool {
+    /// Returns whether it is stopped: state T, or t under a tracer.
+    pub fn is_stopped(self) -> bool {
         self.state().is_some_and(|state| matches!(state, 'T' | 't'))
     }
 
     /// Sends it a signal, if it is still there.
     pub fn signal(self, signal: Signal) -> bool {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        self.lives() && pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
+        self.is_alive() && pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
     }
 }
 
@@ -350,7 +349,7 @@ mod tests {
         let process = node.process().expect("nobody has waited for it");
         let ended = tokio::time::timeout(STOP_MAX, async {
             while process.state() != Some('Z') {
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         ended.await.expect("it has nothing to do");
@@ -359,21 +358,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_left_is_told_from_one_that_fails() {
+    fn removed_node_is_distinguished_from_a_failed_one() {
         let left =
             "ERROR this node must not go on and has stopped: n4 was taken off the cluster's map; x";
-        assert!(says_it_left(&format!("--- start\nINFO it starts\n{left}\n")));
+        assert!(logged_removal(&format!("--- start\nINFO it starts\n{left}\n")));
         // Of another node, or of the one that was here before.
         let other = "INFO a peer is refused: n4 was taken off the cluster's map; x";
-        assert!(!says_it_left(&format!("--- start\n{other}\nERROR panicked\n")));
-        assert!(!says_it_left(&format!("--- start\n{left}\n--- start\nERROR panicked\n")));
+        assert!(!logged_removal(&format!("--- start\n{other}\nERROR panicked\n")));
+        assert!(!logged_removal(&format!("--- start\n{left}\n--- start\nERROR panicked\n")));
     }
 
     #[test]
     fn a_process_is_known_by_its_start() {
         let own = Process::own();
-        assert!(own.lives());
-        assert!(!Process { started: own.started + 1, ..own }.lives());
+        assert!(own.is_alive());
+        assert!(!Process { started: own.started + 1, ..own }.is_alive());
         assert!(!Process { started: own.started + 1, ..own }.signal(Signal::TERM));
     }
 

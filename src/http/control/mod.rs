@@ -1,9 +1,7 @@
-//! Everything that is not about a key: founding a cluster, looking at it, and probes.
+//! The control plane: bootstrap, cluster status, limits and health probes.
 //!
-//! Whatever looks is answered from what this node knows by itself, without a majority: that is
-//! when people look.
-//!
-//! The bounds that a client can meet at this node, as one value.
+//! Status is served from the node's local knowledge, without a quorum, because it is needed most
+//! when there is none.
 
 use std::time::Duration;
 
@@ -23,8 +21,8 @@ use steadfast_raft::node::{Node, Settings};
 use steadfast_raft::types::ShardId;
 use tokio::time::Instant;
 
-use super::connection::Asker;
-use super::metrics::{Format, Holdings};
+use super::connection::Caller;
+use super::metrics::{Format, ProcessGauges};
 use super::problem::{init_error, refused, response, unready};
 use super::query::{Name, Query};
 use super::routes::{self, Handled};
@@ -32,7 +30,6 @@ use super::{App, auth, body, head, listener, text};
 use crate::tls::Tls;
 
 pub(super) mod cache;
-pub(super) mod eviction;
 mod init;
 pub(super) mod membership;
 pub(super) mod namespaces;
@@ -41,26 +38,24 @@ mod shards;
 pub(super) mod users;
 mod view;
 
-/// Says that the process runs and handles requests. It depends on nothing else: no restart would
-/// bring a majority back.
+/// Liveness probe. It checks nothing else, because a restart would not restore a quorum.
 pub(super) fn livez(_: &App) -> Handled {
     Ok(probed("/livez", text("alive\n")))
 }
 
-/// Says whether requests should be sent here.
+/// Readiness probe.
 pub(super) fn readyz(app: &App) -> Handled {
     let ready = app.node.unready().map_or_else(|| text("ready\n"), |why| response(&unready(why)));
     Ok(probed("/readyz", ready))
 }
 
-/// Answers a probe. Balancers take anything but success for a node that is down, so they are told what
-/// they may send.
+/// Answers a probe. Load balancers treat any error as down, so OPTIONS succeeds too.
 fn probed(path: &str, mut response: Response) -> Response {
     response.headers_mut().insert(ALLOW, routes::allowed(path));
     response
 }
 
-pub(super) fn metrics<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn metrics<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         no_parameters(request.uri())?;
         let format = Format::asked(request.headers());
@@ -68,7 +63,7 @@ pub(super) fn metrics<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFu
         let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_parts());
         memory_parts.push(("requests", memory.requests_bytes()));
         let holdings =
-            Holdings { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
+            ProcessGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
         let body = app.metrics.expose(&app.node.metrics(), &holdings, format);
         Ok(([("content-type", format.content_type())], body).into_response())
     })
@@ -107,8 +102,8 @@ pub(super) fn shards(app: &App) -> Handled {
     Ok(json(StatusCode::OK, &view::of_shards(&app.node.status(), &app.node.shards())))
 }
 
-/// Shows the hash of the replica here, for whoever compares replicas.
-pub(super) fn hash<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+/// Returns the local replica's state hash, for comparing replicas.
+pub(super) fn hash<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         no_parameters(request.uri())?;
         let shard = shard_in(request.uri().path())?;
@@ -121,22 +116,26 @@ pub(super) fn hash<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFutur
 
 pub(super) fn transfer_leader<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(shards::transfer_leader(&app.node, request))
 }
 
-pub(super) fn snapshot<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn snapshot<'a>(
+    app: &'a App,
+    _: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
     Box::pin(shards::snapshot(&app.node, request))
 }
 
-pub(super) fn init<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(found(&app.node, request))
+pub(super) fn init<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
+    Box::pin(bootstrap(&app.node, request))
 }
 
-/// Founds a cluster.
-async fn found(node: &Node, request: Request) -> Handled {
+/// Bootstraps a cluster.
+async fn bootstrap(node: &Node, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
@@ -177,13 +176,13 @@ fn no_parameters(uri: &Uri) -> Result<(), Box<Problem>> {
 
 pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     let mut body = serde_json::to_vec(value).expect("the wire types have only strings and numbers");
-    // It may wait for its reader, and the room that it did not need with it.
+    // The buffer may wait for a slow reader, so release its spare capacity.
     body.shrink_to_fit();
     let headers = [("content-type", "application/json"), ("cache-control", "no-store")];
     (status, headers, Body::from(body)).into_response()
 }
 
-/// Returns the bounds, those that the node's settings move included.
+/// Returns the limits, including the configurable ones.
 fn limits_of(settings: &Settings, connections_max: u32) -> Limits {
     let segments_max = 2 * settings.segments_max as u64;
     Limits {
@@ -228,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_set_moves_its_bounds_and_the_documents_name_each() {
+    fn limits_follow_settings_and_are_all_documented() {
         let set = Settings {
             memory_bytes_max: Some(5 << 20),
             segments_max: 3,

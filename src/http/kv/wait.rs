@@ -1,10 +1,9 @@
-//! `GET /v1/kv/{key}?wait=30s`: the answer comes when there is such a key; with `If-None-Match`, when the
-//! key is no longer as its reader knows it.
+//! `GET /v1/kv/{key}?wait=30s`: long polling until the key exists or, with `If-None-Match`, until
+//! it changes.
 //!
-//! The request gets in the key's line at the replica here, and then reads linearizably: what that
-//! read does not show wakes it later. A wake is a hint, and each is followed by another such read. An
-//! expiry wakes nobody, but a read says when it is due. Where no replica here would hear of a change, it
-//! looks again and again.
+//! The request first joins the key's wait queue at the local replica and then reads linearizably,
+//! so it cannot miss a change. A wake-up is only a hint and is followed by another read. Expiry
+//! wakes nobody, but the read returns the deadline. Without a local replica the request polls.
 
 use std::time::Duration;
 
@@ -22,17 +21,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::condition::Versions;
 use crate::http::Draining;
 
-/// Time between two looks at a key that changes where this node has no replica.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// Those that may wait so: as many as in the lines of keys.
-static APART: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
+/// Polling interval when this node has no replica.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Limits polling requests to as many as the wait queues allow.
+static POLLERS: Semaphore = Semaphore::const_new(limits::KEY_WAITS_MAX);
 
 /// What a request waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wait {
     /// The key.
     pub(super) key: Key,
-    /// What the client has. If it says nothing of that, it has no such key.
+    /// The client's versions. Without any it waits for the key to exist.
     pub(super) versions: Versions,
     /// How long to wait for something else.
     pub(super) longest: Duration,
@@ -51,24 +50,24 @@ impl Wait {
     }
 }
 
-/// What makes a request look again.
-pub(super) enum Place {
-    /// The key's line.
+/// What wakes a waiting request.
+pub(super) enum Wakeup {
+    /// The key's wait queue at the local replica.
     Here(KeyWait),
-    /// Time alone.
-    Apart { _permit: SemaphorePermit<'static> },
+    /// A polling timer.
+    Polling { _permit: SemaphorePermit<'static> },
 }
 
-impl Place {
-    /// Returns one for a key. Where no replica here would hear of it, and the request is not to be forwarded, says
-    /// where one would.
+impl Wakeup {
+    /// Registers for a key. Returns a redirect if there is no local replica and forwarding is
+    /// disabled.
     pub(super) fn of(node: &Node, key: &Key) -> Result<Result<Self, Elsewhere>, RequestError> {
         Ok(Ok(match node.wait_for(key)? {
             Waiting::Here(place) => Self::Here(place),
             Waiting::Elsewhere(_) if node.route() == Route::Proxy => {
                 let refusal = Refusal::Overloaded { bound: Bound::KeyWaits };
-                let _permit = APART.try_acquire().or(Err(RequestError::NotApplied(refusal)))?;
-                Self::Apart { _permit }
+                let _permit = POLLERS.try_acquire().or(Err(RequestError::NotApplied(refusal)))?;
+                Self::Polling { _permit }
             }
             Waiting::Elsewhere(elsewhere) => return Ok(Err(elsewhere)),
         }))
@@ -77,20 +76,20 @@ impl Place {
     pub(super) async fn woken(&self) {
         match self {
             Self::Here(place) => place.woken().await,
-            Self::Apart { .. } => sleep(LOOK_INTERVAL).await,
+            Self::Polling { .. } => sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-/// Waits, and reads the key. Where no replica here would hear of it, and the request is not to be
-/// forwarded, says where one would.
+/// Waits, then reads the key. Returns a redirect if there is no local replica and forwarding is
+/// disabled.
 pub(super) async fn read(
     node: &Node,
     wait: &Wait,
     mut draining: Draining,
 ) -> Result<Result<ReadAnswer, Elsewhere>, RequestError> {
     let mut until = Instant::now() + wait.longest;
-    let place = match Place::of(node, &wait.key)? {
+    let place = match Wakeup::of(node, &wait.key)? {
         Ok(place) => place,
         Err(elsewhere) => return Ok(Err(elsewhere)),
     };
@@ -105,7 +104,7 @@ pub(super) async fn read(
         let expires = expires_in.map(|TtlMs(ms)| Instant::now() + Duration::from_millis(ms));
         tokio::select! {
             biased;
-            // A node that is about to stop answers what it knows, so that its clients go on elsewhere.
+            // A stopping node responds at once, so that its clients move elsewhere.
             () = draining.begun() => until = Instant::now(),
             () = place.woken() => {}
             () = sleep_until(expires.map_or(until, |expires| expires.min(until))) => {}

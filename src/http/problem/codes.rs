@@ -1,4 +1,4 @@
-//! Every code, and what to do about it: what `docs/troubleshooting.md` and the OpenAPI document say.
+//! Every error code with its remedy: the source of `docs/troubleshooting.md` and the OpenAPI document.
 
 /// A code, as it is documented.
 #[derive(Clone, Copy, Debug)]
@@ -514,7 +514,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    /// Words of other meaning that look like codes.
+    /// Strings that look like codes but are not.
     const OTHERS: [&str; 9] = [
         "no-store",
         "no-cache",
@@ -527,14 +527,16 @@ mod tests {
         "steadfast-route",
     ];
 
-    /// Returns all that the server's code has, but for tests.
+    /// Collects the server's source text, without tests.
     fn sources(folder: &Path, found: &mut String) {
         for entry in fs::read_dir(folder).expect("it is there") {
             let path = entry.expect("a file").path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            if path.is_dir() && !["openapi", "tests"].contains(&name) {
+            if path.is_dir() && name != "tests" {
                 sources(&path, found);
-            } else if name.ends_with(".rs") && !["tests.rs", "codes.rs"].contains(&name) {
+            } else if name.ends_with(".rs")
+                && !["tests.rs", "codes.rs", "openapi.rs"].contains(&name)
+            {
                 let text = fs::read_to_string(&path).expect("text");
                 found.push_str(text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default());
             }
@@ -566,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_says_of_each_what_it_means_and_what_to_do() {
+    fn troubleshooting_page_lists_every_code() {
         let row = |code: &Code| {
             let statuses: Vec<_> = code.statuses.iter().map(u16::to_string).collect();
             let (name, statuses) = (code.name, statuses.join(", "));

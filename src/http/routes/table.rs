@@ -1,4 +1,4 @@
-//! The one table of routes.
+//! The route table.
 
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
@@ -22,26 +22,26 @@ use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
 use steadfast_raft::data::access::Need;
 
 use super::{Answer, Body, Handled, Handler, Route, namespaces};
-use crate::http::control::{cache, eviction, membership, users};
+use crate::http::control::{self, cache, membership, users};
 use crate::http::events::{channels, watch};
-use crate::http::{App, bulk, control, kv, list, many};
+use crate::http::{App, bulk, kv, list, many};
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
-const GO_THERE: (u16, &str, Answer) = (307, "Another node leads: ask at Location.", Answer::Empty);
+const REDIRECT: (u16, &str, Answer) = (307, "Another node leads: ask at Location.", Answer::Empty);
 const READS: &[(u16, &str, Answer)] = &[
     (200, "The value.", Answer::Bytes),
     (304, "The client has this version.", Answer::Empty),
-    GO_THERE,
+    REDIRECT,
 ];
 const HEADS: &[(u16, &str, Answer)] = &[
     (200, "The key is there.", Answer::Empty),
     (304, "The client has this version.", Answer::Empty),
-    GO_THERE,
+    REDIRECT,
 ];
 const STORES: &[(u16, &str, Answer)] =
-    &[(200, "Replaced.", Answer::Empty), (201, "Created.", Answer::Empty), GO_THERE];
+    &[(200, "Replaced.", Answer::Empty), (201, "Created.", Answer::Empty), REDIRECT];
 const REMOVES: &[(u16, &str, Answer)] =
-    &[(204, "It is not there, now. Steadfast-Existed: whether it was.", Answer::Empty), GO_THERE];
+    &[(204, "It is not there, now. Steadfast-Existed: whether it was.", Answer::Empty), REDIRECT];
 const READ_PROBLEMS: &[u16] = &[400, 404, 412, 421, 503];
 const WRITE_PROBLEMS: &[u16] = &[400, 403, 408, 412, 413, 415, 421, 503, 504, 507];
 
@@ -106,7 +106,7 @@ const fn view(
     }
 }
 
-/// Changes who belongs to the cluster.
+/// A membership change.
 const fn change(
     method: &'static str,
     path: &'static str,
@@ -140,7 +140,7 @@ const fn change(
     }
 }
 
-/// The same of all nodes.
+/// A cluster-wide membership change.
 const fn change_all(
     path: &'static str,
     name: &'static str,
@@ -157,7 +157,7 @@ const fn change_all(
 const USERS: &[(u16, &str, Answer)] =
     &[(200, "Users and roles.", Answer::Json(SchemaGenerator::subschema_for::<UsersView>))];
 
-/// Changes who may do what.
+/// A change of users or roles.
 const fn access(
     method: &'static str,
     path: &'static str,
@@ -192,7 +192,7 @@ const READ: &[&str] = &[
 pub(super) const GET: Route =
     key("GET", "get", "Reads a key.", READ, Body::None, Handler::Call(kv::get));
 
-/// Counting, at a path that carries the key.
+/// An increment with the key in the path.
 const INCREMENT: Route = Route {
     method: "POST",
     path: "/v1/incr/{key}",
@@ -205,7 +205,7 @@ const INCREMENT: Route = Route {
     body: Body::Json(SchemaGenerator::subschema_for::<IncrRequest>),
     answers: &[
         (200, "The sum is stored.", Answer::Json(SchemaGenerator::subschema_for::<IncrAnswer>)),
-        GO_THERE,
+        REDIRECT,
     ],
     problems: &[400, 403, 408, 409, 412, 413, 415, 421, 503, 504, 507],
 };
@@ -335,7 +335,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         body: Body::Json(SchemaGenerator::subschema_for::<TxnRequest>),
         answers: &[
             (200, "It was carried out.", Answer::Json(SchemaGenerator::subschema_for::<TxnAnswer>)),
-            GO_THERE,
+            REDIRECT,
         ],
         problems: &[400, 403, 408, 409, 413, 415, 421, 422, 503, 504, 507],
     },
@@ -355,7 +355,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
                 "It was carried out.",
                 Answer::Json(SchemaGenerator::subschema_for::<CommandAnswer>),
             ),
-            GO_THERE,
+            REDIRECT,
         ],
         problems: &[400, 403, 408, 409, 413, 415, 421, 503, 504, 507],
     },
@@ -497,13 +497,13 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "cluster",
         "eviction",
         "Which keys go when a node is full.",
-        eviction::show,
+        cache::show_eviction,
         &[(200, "The policy.", Answer::Json(SchemaGenerator::subschema_for::<Eviction>))],
     ),
     Route {
         method: "PUT",
         path: "/v1/eviction",
-        handler: Handler::Call(eviction::set),
+        handler: Handler::Call(cache::set_eviction),
         label: "cluster",
         need: Need::Admin,
         name: "setEviction",

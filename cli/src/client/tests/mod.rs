@@ -1,4 +1,4 @@
-//! What the client's calls are called, and what they take: all have an example.
+//! Tests of the client against mock nodes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,15 +17,15 @@ mod route;
 mod spread;
 mod version_0_1;
 
-/// What a node does with each connection: it reads one request, answers so, and closes. It says that it is
-/// ready by itself, and does not count that.
+/// A mock node reads one request per connection, sends its response, and closes. It answers
+/// readiness probes itself and does not count them.
 const SILENCE: &str = "";
 const READY: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 const STORED: &str = "HTTP/1.1 201 Created\r\netag: \"7\"\r\nsteadfast-revision: 7\r\n\
     steadfast-shard: 1\r\nsteadfast-node: 2\r\nsteadfast-leader: 2\r\nsteadfast-term: 5.2\r\n\
     steadfast-applied: 7\r\ncontent-length: 0\r\n\r\n";
 
-/// A node made of one answer.
+/// A mock node with one fixed response.
 struct Node {
     endpoint: String,
     requests: Arc<AtomicUsize>,
@@ -101,7 +101,7 @@ async fn nobody() -> String {
 fn client(endpoints: &[&str]) -> Client {
     let endpoints: Vec<_> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
     let client = Client::new(&endpoints, None).expect("good endpoints");
-    client.seen.be_patient();
+    client.seen.disable_hedging();
     client
 }
 
@@ -135,7 +135,7 @@ async fn the_port_for_peers_is_recognised() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_refuses_the_connection_is_passed_over() {
+async fn client_fails_over_when_a_connection_is_refused() {
     let (down, up) = (nobody().await, node(STORED).await);
     let stored = put(&client(&[&down, &up.endpoint])).await.expect("the second one answers");
     assert!(stored.created);
@@ -144,7 +144,7 @@ async fn an_endpoint_that_refuses_the_connection_is_passed_over() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_is_passed_over_unless_all_are() {
+async fn client_skips_nodes_without_a_cluster_unless_all_lack_one() {
     let new = node(problem("503 Service Unavailable", "no-cluster", "not_applied")).await;
     let member = node(STORED).await;
     put(&client(&[&new.endpoint, &member.endpoint])).await.expect("the second one answers");
@@ -211,7 +211,7 @@ async fn a_redirect_that_leads_nowhere_was_not_applied() {
 }
 
 #[tokio::test]
-async fn nobody_there_means_not_applied() {
+async fn no_reachable_node_means_not_applied() {
     let (one, two) = (nobody().await, nobody().await);
     let error = client(&[&one, &two]).delete(b"k", &Condition::Always).await;
     let error = error.expect_err("nobody listens");
@@ -240,7 +240,7 @@ async fn a_missing_key_is_an_answer() {
 }
 
 #[tokio::test]
-async fn other_servers_are_not_believed() {
+async fn responses_of_other_servers_are_rejected() {
     let other = node("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await;
     let client = client(&[&other.endpoint]);
     let error = put(&client).await;
@@ -323,7 +323,7 @@ async fn a_snapshot_names_the_shard_in_the_path() {
 }
 
 #[tokio::test]
-async fn what_a_shard_refuses_has_its_exit_code() {
+async fn shard_errors_have_their_exit_codes() {
     for (status, code, exit) in [
         ("404 Not Found", "no-such-shard", Exit::NotFound),
         ("404 Not Found", "no-such-node", Exit::NotFound),
@@ -339,8 +339,7 @@ async fn what_a_shard_refuses_has_its_exit_code() {
     assert_eq!(error.exit(), Exit::OutcomeUnknown);
 }
 
-/// Each call that is not there for old programs alone is in `examples/every_call.rs`, which a test runs
-/// against a cluster.
+/// Every non-deprecated call is in `examples/every_call.rs`, which a test runs against a cluster.
 #[test]
 fn every_call_has_an_example() {
     let example = include_str!("../../../examples/every_call.rs");
@@ -378,7 +377,7 @@ async fn a_time_to_live_is_a_duration() {
 }
 
 #[test]
-fn all_errors_convert_and_say_what_to_do() {
+fn all_errors_convert_and_give_advice() {
     fn fails(how: u32) -> Result<(), Error> {
         match how {
             0 => drop(Client::new(&["x".to_owned()], None)?),

@@ -1,4 +1,4 @@
-//! Those of single registers: on small random histories, half of them damaged, and on known ones all agree.
+//! The register solvers agree on small random histories, half of them corrupted, and on known ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,19 +56,22 @@ fn extend(ops: &[Op], ordered: u32, wanted: u32, state: Option<u64>) -> bool {
 /// A register, as todc-utils wants to be told of it.
 struct Register;
 
-/// A step, and whether nobody knows if it was taken.
+/// A step, and whether it is indeterminate.
 #[derive(Clone, Copy, Debug)]
-struct Told(Step, bool);
+struct RecordedStep(Step, bool);
 
 impl Specification for Register {
     type State = Option<u64>;
-    type Operation = Told;
+    type Operation = RecordedStep;
 
     fn init() -> Option<u64> {
         None
     }
 
-    fn apply(&Told(step, open): &Told, &state: &Option<u64>) -> (bool, Option<u64>) {
+    fn apply(
+        &RecordedStep(step, open): &RecordedStep,
+        &state: &Option<u64>,
+    ) -> (bool, Option<u64>) {
         match step.apply(state) {
             Some(next) => (true, next),
             None => (open, state),
@@ -85,7 +88,7 @@ fn todc(ops: &[Op]) -> bool {
     }
     events.sort_unstable();
     let actions = events.into_iter().map(|(_, i, is_call)| {
-        let told = Told(ops[i].step, ops[i].is_open());
+        let told = RecordedStep(ops[i].step, ops[i].is_open());
         (i, if is_call { Action::Call(told) } else { Action::Response(told) })
     });
     let actions: Vec<_> = actions.collect();

@@ -1,4 +1,4 @@
-//! Keys of Redis, from a file that it saved or from a server that runs: lines of an import come of them.
+//! Converts Redis keys, from an RDB file or a live server, to import lines.
 //!
 //! ```text
 //!   dump.rdb --> rdb --------+
@@ -12,10 +12,9 @@ use std::io::{self, ErrorKind, Read};
 use self::rdb::Rdb;
 use crate::api::bulk::Line;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::output::skipped::SkippedKeys;
+use crate::output::data::SkippedKeys;
 
 mod collection;
-mod compact;
 mod connection;
 mod packed;
 pub(super) mod rdb;
@@ -27,19 +26,19 @@ mod tests;
 /// How much of a string is read: all of it, if a cluster takes it.
 const TEXT_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
 
-/// A key, and what is under it.
+/// A key and its value.
 #[derive(Debug)]
 struct Entry {
     /// Of the databases of the source, the one that has it.
     database: u64,
     key: Text,
-    held: Held,
-    lives: Lives,
+    held: Content,
+    expiry: Expiry,
 }
 
-/// What is under a key.
+/// A key's value.
 #[derive(Debug, PartialEq, Eq)]
-enum Held {
+enum Content {
     String(Text),
     /// The lines of a collection, still without their key.
     Collection(Vec<Line>),
@@ -47,7 +46,7 @@ enum Held {
     Unfit(String),
     /// It is of another type, which has this name in Redis.
     Other(String),
-    /// The server does not show it, and says this.
+    /// The server refused to return it, with this error.
     Refused(String),
 }
 
@@ -59,9 +58,9 @@ struct Text {
     len: u64,
 }
 
-/// How long a key lives.
+/// A key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lives {
+enum Expiry {
     ForEver,
     /// So many milliseconds from now.
     For(u64),
@@ -80,7 +79,7 @@ impl Text {
 }
 
 impl Entry {
-    /// Returns the lines that make a cluster store this, or why it cannot: what follows "left out keys".
+    /// Returns the import lines, or the reason that follows "left out keys".
     fn lines(self) -> Result<Vec<Line>, String> {
         if self.key.len == 0 {
             return Err("whose name is empty".to_owned());
@@ -89,29 +88,33 @@ impl Entry {
             return Err(format!("whose name has more than {KEY_BYTES_MAX} bytes"));
         }
         let mut lines = match self.held {
-            Held::String(value) if value.is_whole() => vec![Line::of(&self.key.head, &value.head)],
-            Held::Collection(lines) => {
+            Content::String(value) if value.is_whole() => {
+                vec![Line::of(&self.key.head, &value.head)]
+            }
+            Content::Collection(lines) => {
                 let Line { key, key64, .. } = Line::of_key(&self.key.head);
                 let named = |line| Line { key: key.clone(), key64: key64.clone(), ..line };
                 lines.into_iter().map(named).collect()
             }
-            Held::Unfit(why) => return Err(why),
-            Held::String(_) => {
+            Content::Unfit(why) => return Err(why),
+            Content::String(_) => {
                 return Err(format!("whose value has more than {VALUE_BYTES_MAX} bytes"));
             }
-            Held::Other(name) => return Err(format!("of type {name}")),
-            Held::Refused(said) => return Err(format!("that the server does not show ({said})")),
+            Content::Other(name) => return Err(format!("of type {name}")),
+            Content::Refused(said) => {
+                return Err(format!("that the server does not show ({said})"));
+            }
         };
         let first = lines.first_mut().ok_or("without items")?;
-        match self.lives {
-            Lives::ForEver => {}
-            Lives::For(ms) => first.ttl_ms = Some(ms),
-            Lives::Until(ms) => first.expires_at_ms = Some(ms),
+        match self.expiry {
+            Expiry::ForEver => {}
+            Expiry::For(ms) => first.ttl_ms = Some(ms),
+            Expiry::Until(ms) => first.expires_at_ms = Some(ms),
         }
         Ok(lines)
     }
 
-    /// Returns the same, or counts it as left out.
+    /// Returns the import lines, or counts the key as skipped.
     fn taken(self, left: &mut SkippedKeys) -> Option<Vec<Line>> {
         let key = self.key.head.clone();
         self.lines().map_err(|why| left.add(&why, &key)).ok()
@@ -123,7 +126,7 @@ pub(super) struct Dump {
     /// Nothing once it is read.
     rdb: Option<Rdb>,
     pub(super) left: SkippedKeys,
-    /// Why there is no more of it, if that is not its end.
+    /// The error that ended it early, if any.
     pub(super) broken: Option<String>,
 }
 

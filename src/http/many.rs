@@ -1,8 +1,7 @@
 //! `POST /v1/mget` and `POST /v1/batch`: many keys at once.
 //!
-//! Each item goes its own way, as a request of its own would; what goes to one leader at about the
-//! same time shares frames, rounds and entries there. Items of one slot go one after another, so
-//! that they take effect in order, whatever happens to leaders meanwhile.
+//! Each item is routed like a separate request; concurrent items for one leader share frames and
+//! Raft entries. Items of one slot run sequentially, so they apply in order even across a failover.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
@@ -15,29 +14,35 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use steadfast_cli::api::header;
-use steadfast_cli::api::many::{BatchRequest, Item, ItemOutcome, ManyAnswer, MgetRequest};
-use steadfast_cli::api::problem::Problem;
+use steadfast_cli::api::many::{
+    BatchRequest, Item, ItemOutcome, ItemProblem, ManyAnswer, MgetRequest,
+};
+use steadfast_cli::api::number::Exact;
+use steadfast_cli::api::ops::{DeleteResult, GetResult, IncrResult, OpResult, PutResult};
+use steadfast_cli::api::problem::{Outcome, Problem, Retry, code};
+use steadfast_raft::command::Command;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
-use steadfast_raft::node::api::{Consistency, Route};
-use steadfast_raft::types::{Key, Slot};
+use steadfast_raft::node::api::{
+    Consistency, Facts, Held, ReadAnswer, RequestError, Route, WriteAnswer, WriteResult,
+};
+use steadfast_raft::types::{Key, Slot, TtlMs};
 use tokio::time::Instant;
 
 use super::capacity::Share;
-use super::connection::Asker;
-use super::ops::{self, Typed};
-use super::problem::refused;
+use super::connection::Caller;
+use super::ops::{self, ParsedOp};
+use super::problem::{self, RequestKind, refused, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, auth, body, control, kv};
 
-mod item;
 /// Longest body.
 const BODY_BYTES_MAX: usize = 8 << 20;
-/// Most bytes of JSON that values in an answer take. All else that an item says is small: together
-/// they stay below 16 MiB, which is what clients read.
+/// Maximum JSON bytes of values in a response. The rest of each item is small, so the total stays
+/// below the clients' 16 MiB limit.
 const VALUES_BYTES_MAX: usize = 15 << 20;
-/// Most slots of one request that are worked on at the same time.
+/// Maximum slots of one request that are worked on at the same time.
 const SLOTS_AT_ONCE: usize = 64;
 
 const MGET_EXAMPLE: &str = "send {\"keys\": [\"a\", \"b\"]} as application/json";
@@ -45,7 +50,7 @@ const BATCH_EXAMPLE: &str = "send {\"ops\": [{\"put\": {\"key\": \"a\", \"value\
                              {\"get\": {\"key\": \"b\"}}]} as application/json";
 const FAILED: HeaderName = HeaderName::from_static(header::BATCH_FAILED);
 
-/// How a request is to be carried out.
+/// The request parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Parameters {
     timeout: Duration,
@@ -53,12 +58,12 @@ struct Parameters {
     consistency: Consistency,
 }
 
-/// What an answer has for values.
+/// A response's budget for values.
 #[derive(Debug)]
 struct Values {
     /// Of [`VALUES_BYTES_MAX`].
     left: AtomicUsize,
-    /// Of what all answers have together.
+    /// Its share of the global budget.
     share: Share,
 }
 
@@ -70,12 +75,12 @@ enum Kind {
 }
 
 /// Reads many keys.
-pub(super) fn mget<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn mget<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(serve(app, request, Kind::Mget))
 }
 
-/// Carries out many operations.
-pub(super) fn batch<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+/// Executes many operations.
+pub(super) fn batch<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(serve(app, request, Kind::Batch))
 }
 
@@ -86,14 +91,14 @@ async fn serve(app: &App, request: Request, kind: Kind) -> Handled {
     let deadline = started + asked.timeout;
     let body = body::read(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        Kind::Mget => keys(&body)?.into_iter().map(Typed::Get).collect(),
+        Kind::Mget => keys(&body)?.into_iter().map(ParsedOp::Get).collect(),
         Kind::Batch => operations(&body)?,
     };
     let values = Values::new(app.capacity.values());
-    Ok(carry_out(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
+    Ok(execute_all(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
-/// Reads a request, but for its body.
+/// Parses the request head.
 fn parse(uri: &Uri, headers: &HeaderMap, kind: Kind) -> Result<Parameters, Box<Problem>> {
     let example = kind.example();
     auth::check_origin(headers)?;
@@ -138,7 +143,7 @@ fn keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
 }
 
 /// Reads the operations of a body.
-fn operations(bytes: &[u8]) -> Result<Vec<Typed>, Box<Problem>> {
+fn operations(bytes: &[u8]) -> Result<Vec<ParsedOp>, Box<Problem>> {
     let asked: BatchRequest = body::parse_json(bytes, BATCH_EXAMPLE)?;
     check_count(asked.ops.len(), BATCH_EXAMPLE)?;
     let ops = asked.ops.into_iter().enumerate();
@@ -154,23 +159,23 @@ fn check_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
     Err(refused(422, "too-many-items", "The number of items is out of bounds", detail, example))
 }
 
-/// Carries all items out, those of one slot in order.
-async fn carry_out(
+/// Executes all items, those of one slot in order.
+async fn execute_all(
     node: &Node,
-    typed: Vec<Typed>,
+    typed: Vec<ParsedOp>,
     consistency: Consistency,
     deadline: Instant,
     values: &Values,
 ) -> Response {
     let count = typed.len();
-    let mut slots: BTreeMap<Slot, Vec<(usize, Typed)>> = BTreeMap::new();
+    let mut slots: BTreeMap<Slot, Vec<(usize, ParsedOp)>> = BTreeMap::new();
     for (at, typed) in typed.into_iter().enumerate() {
         slots.entry(Slot::of(typed.key())).or_default().push((at, typed));
     }
     let slots = stream::iter(slots.into_values()).map(|items| async move {
         let mut done = Vec::with_capacity(items.len());
         for (at, typed) in items {
-            let carried_out = item::carry_out(node, typed, consistency, deadline, values);
+            let carried_out = execute_item(node, typed, consistency, deadline, values);
             done.push((at, Box::pin(carried_out).await));
         }
         done
@@ -191,7 +196,7 @@ impl Values {
         Self { left: AtomicUsize::new(VALUES_BYTES_MAX), share }
     }
 
-    /// Takes so many bytes, if there are so many.
+    /// Takes this many bytes, if available.
     fn take(&self, bytes: usize) -> bool {
         let left = self.left.load(Relaxed).checked_sub(bytes);
         let Some(left) = left.filter(|_| self.share.take(bytes)) else { return false };
@@ -203,7 +208,7 @@ impl Values {
         self.left.load(Relaxed) == 0
     }
 
-    /// Has no room any more.
+    /// Marks the budget as exhausted.
     fn end(&self) {
         self.left.store(0, Relaxed);
     }
@@ -215,6 +220,140 @@ impl Kind {
             Self::Mget => MGET_EXAMPLE,
             Self::Batch => BATCH_EXAMPLE,
         }
+    }
+}
+
+/// Executes one item.
+async fn execute_item(
+    node: &Node,
+    typed: ParsedOp,
+    consistency: Consistency,
+    deadline: Instant,
+    values: &Values,
+) -> Item {
+    let command = match typed {
+        ParsedOp::Get(_) if values.is_full() => return full(values),
+        ParsedOp::Get(key) => {
+            return match node.get(key, consistency, deadline).await {
+                Ok(read) => of_read(&read, values),
+                Err(error) => unanswered(&error, RequestKind::Read, node),
+            };
+        }
+        ParsedOp::Put { key, value, ttl, condition } => Command::Put { key, value, ttl, condition },
+        ParsedOp::Delete { key, condition } => Command::Delete { key, condition },
+        ParsedOp::Increment { increment, condition } => {
+            Command::Increment { increment: Box::new(increment), condition }
+        }
+    };
+    match kv::write_counted(node, command, deadline).await {
+        Ok((written, ends_in_ms)) => of_write(&written, ends_in_ms),
+        Err(error) => unanswered(&error, RequestKind::Write, node),
+    }
+}
+
+/// Returns what a read found, if the answer has room for it.
+fn of_read(read: &ReadAnswer, values: &Values) -> Item {
+    let Some(found) = &read.found else {
+        return applied(404, &read.facts, OpResult::Get(GetResult::default()));
+    };
+    let value = match &found.held {
+        Held::Value(value) => value.as_bytes(),
+        Held::Collection(kind) => return of_problem(&problem::wrong_type(*kind)),
+    };
+    if !values.take(ops::json_bytes(value)) {
+        return full(values);
+    }
+    let left_ms = found.expires_in.map(|ttl| ttl.0);
+    let result = ops::found(value, found.revision, left_ms);
+    applied(200, &read.facts, OpResult::Get(result))
+}
+
+/// Marks the response as full. Later, smaller values are refused too, so the result does not depend
+/// on which item was faster.
+fn full(values: &Values) -> Item {
+    values.end();
+    let detail = "the values of this answer are as large as one can have; ask again for this key";
+    failed_item(503, "response-full", detail, Retry::Safe)
+}
+
+fn of_write(written: &WriteAnswer, ends_in_ms: Option<u64>) -> Item {
+    let facts = &written.facts;
+    let left_ms = |ttl: Option<TtlMs>| ttl.map(|ttl| ttl.0);
+    match &written.result {
+        WriteResult::Stored { created, revision, expires_in } => {
+            let (created, revision) = (*created, Exact(revision.0));
+            let expires_in_ms = left_ms(*expires_in);
+            let status = if created { 201 } else { 200 };
+            applied(status, facts, OpResult::Put(PutResult { created, revision, expires_in_ms }))
+        }
+        WriteResult::Deleted { existed, .. } => {
+            applied(204, facts, OpResult::Delete(DeleteResult { existed: *existed }))
+        }
+        WriteResult::Counted { value, created, revision, expires_in } => {
+            let result = IncrResult {
+                value: Exact(*value),
+                created: *created,
+                revision: Exact(revision.0),
+                expires_in_ms: left_ms(*expires_in),
+            };
+            applied(200, facts, OpResult::Incr(result))
+        }
+        WriteResult::Uncounted(uncounted) => {
+            of_problem(&kv::uncounted_because(*uncounted, ends_in_ms))
+        }
+        WriteResult::ConditionFailed { current } => {
+            let detail = match current {
+                Some(current) => format!("the key has revision {current}"),
+                None => "there is no such key".to_owned(),
+            };
+            let mut item = failed_item(412, code::PRECONDITION_FAILED, &detail, Retry::Never);
+            if let Some(problem) = &mut item.problem {
+                problem.current = current.map(|revision| Exact(revision.0));
+            }
+            item
+        }
+        WriteResult::Transacted(_) | WriteResult::Aborted(_) | WriteResult::Outputs(_) => {
+            unreachable!("no item is one of these")
+        }
+    }
+}
+
+fn unanswered(error: &RequestError, wanted: RequestKind, node: &Node) -> Item {
+    of_problem(&request_error(error, wanted, &node.status()))
+}
+
+fn of_problem(problem: &Problem) -> Item {
+    let mut item = failed_item(problem.status, &problem.code, &problem.detail, problem.retry);
+    if let Some(item) = &mut item.problem {
+        item.expires_in_ms = problem.expires_in_ms;
+    }
+    let outcome = match problem.outcome {
+        Outcome::NotApplied => ItemOutcome::NotApplied,
+        Outcome::Unknown => ItemOutcome::Unknown,
+    };
+    Item { outcome, ..item }
+}
+
+fn applied(status: u16, facts: &Facts, result: OpResult) -> Item {
+    Item {
+        status,
+        outcome: ItemOutcome::Applied,
+        applied: Some(Exact(facts.applied.0)),
+        shard: Some(facts.shard.0),
+        result: Some(result),
+        problem: None,
+    }
+}
+
+fn failed_item(status: u16, code: &str, detail: &str, retry: Retry) -> Item {
+    let (code, detail) = (code.to_owned(), detail.to_owned());
+    Item {
+        status,
+        outcome: ItemOutcome::NotApplied,
+        applied: None,
+        shard: None,
+        result: None,
+        problem: Some(ItemProblem { code, detail, retry, current: None, expires_in_ms: None }),
     }
 }
 
@@ -260,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_its_place() {
+    fn errors_name_their_position() {
         let problem = operations(br#"{"ops": [{"get": {"key": "a"}}, {"put": {"key": "a"}}]}"#);
         let problem = problem.expect_err("no value");
         assert!(problem.detail.starts_with("ops[1].put: "), "{}", problem.detail);
@@ -287,7 +426,7 @@ mod tests {
         refused_with(parse("/v1/batch", &HeaderMap::new(), Kind::Batch), 415, "not-json");
         let consistency = "/v1/batch?consistency=stale";
         refused_with(parse(consistency, &json, Kind::Batch), 400, "unknown-parameter");
-        // Before any of it is read: whoever waits for 100 Continue never sends it.
+        // Before reading, so a client that waits for 100 Continue never sends it.
         let mut large = json.clone();
         large.insert("content-length", (BODY_BYTES_MAX + 1).into());
         refused_with(parse("/v1/batch", &large, Kind::Batch), 413, "too-large");
@@ -297,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_taken_once() {
+    fn value_budget_is_spent_once() {
         let values = Values::new(Capacity::new(None, crate::memory::Memory::new(None)).values());
         assert!(values.take(VALUES_BYTES_MAX - 4));
         assert!(!values.take(5));

@@ -1,8 +1,14 @@
-//! `GET /v1/export`: a list with values, streamed.
+//! `GET /v1/export`: a streamed listing with values.
 //!
-//! The next page is read when the client has taken the one before, so an export holds one page,
-//! however many keys there are, and a shorter one where many clients have yet to take theirs. Its first
-//! page is read before the answer begins: what is wrong by then is a problem as elsewhere. Later the connection breaks, without an end mark.
+//! The next page is read only once the client has received the previous one, so an export buffers
+//! one page, and a smaller one under memory pressure. The first page is read before the response
+//! starts, so early errors are ordinary problem responses. A later error aborts the connection
+//! without an end mark.
+//!
+//! A collection too large for a page is read in parts, each at a different moment.
+//!
+//! An item that stays in a hash or set throughout is exported exactly once. List indexes shift on
+//! pops, so a list that changed is exported again from the start; an import keeps the last copy.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,23 +24,23 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
+use steadfast_cli::api::command::Word;
 use steadfast_cli::api::header;
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::problem::Problem;
+use steadfast_raft::command::call::Output;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
-use steadfast_raft::node::api::{Consistency, Content, Facts, Listed, Scan};
-use steadfast_raft::types::ClusterId;
+use steadfast_raft::node::api::{Consistency, Content, Facts, Kind, Listed, RequestError, Scan};
+use steadfast_raft::types::{ClusterId, Revision};
 use tokio::time::Instant;
 
-use self::large::{Cut, Large, Then};
 use crate::http::capacity::Capacity;
 use crate::http::list::{self, Cursor};
 use crate::http::query::{Name, Query};
 use crate::http::{Draining, kv};
 use crate::items;
 
-mod large;
 const KNOWN: [Name; 6] = [
     Name::Consistency,
     Name::Cursor,
@@ -46,17 +52,17 @@ const KNOWN: [Name; 6] = [
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 const STALENESS_MS: HeaderName = HeaderName::from_static(header::STALENESS_MS);
 
-/// More keys than any cluster has: a cursor that counts more is none.
+/// More keys than any cluster has: a cursor with a higher count is invalid.
 const COUNT_MAX: u64 = 1 << 48;
 
-/// What a client asks for.
+/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Parameters {
     /// What the keys begin with.
     prefix: Bytes,
-    /// The least key.
+    /// The first key.
     from: Bytes,
-    /// The keys of the part before the cursor.
+    /// The number of keys before the cursor.
     keys: u64,
     /// How long a page may take.
     timeout: Duration,
@@ -64,7 +70,7 @@ struct Parameters {
     consistency: Consistency,
 }
 
-/// An export on its way.
+/// An export in progress.
 #[derive(Debug)]
 struct Export {
     node: Node,
@@ -77,7 +83,7 @@ struct Export {
     /// How old the first page was at most, if it was stale.
     staleness_ms: Option<u64>,
     /// A collection that is being read.
-    open: Option<Large>,
+    open: Option<LargeCollection>,
     ended: bool,
 }
 
@@ -111,7 +117,7 @@ pub(super) async fn export(
     let mut first = export.manifest(at_ms);
     first.extend_from_slice(&keys);
     let rest = stream::unfold(export, |mut export| async move {
-        // A node that is about to stop ends it after a cursor, so that it can go on at another.
+        // A stopping node ends the stream after a cursor, so the client can resume elsewhere.
         if export.ended || export.draining.begun().now_or_never().is_some() {
             return None;
         }
@@ -138,12 +144,12 @@ fn parse(uri: &Uri, headers: &HeaderMap, cluster: ClusterId) -> Result<Parameter
     let query = Query::parse(uri, &KNOWN)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     let consistency = kv::consistency(&query)?;
-    list::proxy_alone(headers)?;
+    list::require_forwarding(headers)?;
     let prefix = list::bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
     let (keys, from) = match query.get(Name::Cursor) {
         None => (0, Bytes::new()),
         Some(text) => {
-            // Without a count it is the cursor of a list, or none at all.
+            // Without a count it is a list cursor, or invalid.
             let (keys, rest) = text.split_once('.').unwrap_or_default();
             let keys: Option<u64> = keys.parse().ok().filter(|keys| *keys <= COUNT_MAX);
             let cursor = Cursor::parse(if keys.is_some() { rest } else { "" }, cluster)?;
@@ -194,7 +200,7 @@ impl Export {
         }
         self.seen = page.facts;
         let mut out = Vec::new();
-        // What is left of a time to live was counted just now.
+        // The remaining TTL is relative to now.
         let now_ms = self.node.wall_ms();
         let mut upto = page.upto;
         let mut keys = page.keys.into_iter().peekable();
@@ -209,7 +215,7 @@ impl Export {
                     });
                 }
                 None => {
-                    self.open = Some(Large::new(&listed, line));
+                    self.open = Some(LargeCollection::new(&listed, line));
                     return Ok(out.into());
                 }
             }
@@ -222,8 +228,8 @@ impl Export {
         Ok(self.close(upto, out))
     }
 
-    /// Returns lines of a collection that has no room in a page.
-    async fn part(&mut self, mut large: Large) -> Result<Bytes, Cut> {
+    /// Returns lines of a collection too large for a page.
+    async fn part(&mut self, mut large: LargeCollection) -> Result<Bytes, Cut> {
         let (consistency, deadline) = (self.asked.consistency, Instant::now() + self.asked.timeout);
         let (line, then) = large.next(&self.node, consistency, deadline).await?;
         let mut out = Vec::new();
@@ -232,15 +238,15 @@ impl Export {
             line.push_to(&mut out);
         }
         match then {
-            Then::GoOn => self.open = Some(large),
-            Then::LookAgain => self.asked.from = large.key,
-            // What lies behind it was not looked at yet.
-            Then::End => return Ok(self.close(Some(large.key), out)),
+            NextStep::Continue => self.open = Some(large),
+            NextStep::Reread => self.asked.from = large.key,
+            // The keys after it have not been read yet.
+            NextStep::End => return Ok(self.close(Some(large.key), out)),
         }
         Ok(out.into())
     }
 
-    /// Ends a page behind this key, or the export.
+    /// Ends the page after this key, or the whole export.
     fn close(&mut self, upto: Option<Bytes>, mut out: Vec<u8>) -> Bytes {
         let keys = self.asked.keys;
         match upto {
@@ -255,7 +261,7 @@ impl Export {
                 Line { end: Some(End { keys }), ..Line::default() }.push_to(&mut out);
             }
         }
-        // It may wait for its reader, and the room that it did not need with it.
+        // The buffer may wait for a slow reader, so release its spare capacity.
         out.shrink_to_fit();
         out.into()
     }
@@ -270,6 +276,118 @@ fn line(listed: &Listed, now_ms: u64) -> Line {
     let ttl_ms = listed.expires_in.map(|ttl| ttl.0);
     let expires_at_ms = ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
     Line { ttl_ms, expires_at_ms, ..line }
+}
+
+/// Maximum items per read; fewer if they are large.
+const ITEMS_AT_ONCE: &str = "4096";
+/// Maximum attempts to export a changing list.
+const LIST_ATTEMPTS_MAX: u32 = 5;
+
+/// A collection that is being read.
+#[derive(Debug)]
+struct LargeCollection {
+    key: Bytes,
+    kind: Kind,
+    revision: Revision,
+    /// Its first line, without the items.
+    first: Line,
+    /// The scan cursor; 0 at the start.
+    place: i64,
+    beginnings: u32,
+}
+
+/// What is to be done after a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NextStep {
+    /// There are more items.
+    Continue,
+    /// These were the last.
+    End,
+    /// The key was deleted or changed its type.
+    Reread,
+}
+
+/// Why an export ends early.
+#[derive(Debug, thiserror::Error)]
+enum Cut {
+    /// A read failed.
+    #[error(transparent)]
+    Unread(#[from] RequestError),
+    /// A list changes faster than it can be read.
+    #[error("the list {} changes while it is read", .0.escape_ascii())]
+    Moving(Bytes),
+}
+
+impl LargeCollection {
+    /// Starts from the page's entry for the key.
+    fn new(listed: &Listed, line: Line) -> Self {
+        let first = Line { kind: Some(listed.kind.name().to_owned()), ..line };
+        let (key, kind, revision) = (listed.key.clone(), listed.kind, listed.revision);
+        Self { key, kind, revision, first, place: 0, beginnings: 1 }
+    }
+
+    /// Returns the next line, and what is to be done then.
+    async fn next(
+        &mut self,
+        node: &Node,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<(Option<Line>, NextStep), Cut> {
+        let words = vec![self.key.clone(), self.place.to_string().into(), ITEMS_AT_ONCE.into()];
+        let call = node.parse(b"ITEMS", words).expect("these words are its own");
+        let answer = node.run(&mut vec![call], consistency, deadline).await?;
+        let output = answer.outputs.into_iter().flatten().next();
+        let Some(Output::List(parts)) = output else { return Ok((None, NextStep::Reread)) };
+        let [
+            Output::Status(kind),
+            Output::Integer(revision),
+            Output::Integer(next),
+            Output::List(items),
+            ends @ ..,
+        ] = &parts[..]
+        else {
+            unreachable!("ITEMS answers with four parts at least")
+        };
+        if kind != self.kind.name() {
+            return Ok((None, NextStep::Reread));
+        }
+        let revision = Revision(revision.cast_unsigned());
+        if self.kind == Kind::List && revision != self.revision {
+            self.revision = revision;
+            if self.place != 0 {
+                (self.place, self.beginnings) = (0, self.beginnings + 1);
+                let is_last = LIST_ATTEMPTS_MAX < self.beginnings;
+                let moving = || Cut::Moving(self.key.clone());
+                return if is_last { Err(moving()) } else { Ok((None, NextStep::Continue)) };
+            }
+        }
+        let ends = ends.first().map(|ends| {
+            let Output::List(ends) = ends else { unreachable!("they are a list") };
+            ends.iter().map(number).collect()
+        });
+        let line = if self.place == 0 {
+            self.first.clone()
+        } else {
+            Line { kind: self.first.kind.clone(), more: true, ..Line::of_key(&self.key) }
+        };
+        let items = Some(items.iter().map(word).collect());
+        let line = Line { items, fields_expire_at_ms: ends, ..line };
+        self.place = *next;
+        Ok((Some(line), if *next == 0 { NextStep::End } else { NextStep::Continue }))
+    }
+}
+
+fn number(output: &Output) -> u64 {
+    let Output::Integer(number) = output else { unreachable!("each is a number") };
+    number.cast_unsigned()
+}
+
+fn word(output: &Output) -> Word {
+    if let Output::Number(text) = output {
+        return Word::Text(text.clone());
+    }
+    let Output::Bytes(bytes) = output else { unreachable!("items are bytes, and scores numbers") };
+    Word::of(bytes)
 }
 
 #[cfg(test)]
