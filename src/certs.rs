@@ -27,18 +27,18 @@ use time::{Duration, OffsetDateTime};
 
 /// The long help text.
 pub(crate) const HELP: &str = "\
-Makes certificates for TLS: a CA, and what it signs for nodes and clients.
+Creates a CA and TLS certificates for nodes and clients.
 
 Examples:
   steadfast certs db1.example db2.example db3.example --client app
-  steadfast certs db4.example --dir certs            for one more node, by the same CA
-  steadfast certs db1.example,10.0.0.1               a node that is reached by either
-  steadfast certs db1.example db2.example --new-ca   a new CA, beside which the old one is still believed
+  steadfast certs db4.example --dir certs            another node, with the same CA
+  steadfast certs db1.example,10.0.0.1               one node with two addresses
+  steadfast certs db1.example db2.example --new-ca   a new CA; the old one stays trusted
 
-Each file is for one host: nodes take theirs as --tls-cert, clients as --cert, and all take ca.pem, as
---tls-ca and --ca. ca.key signs more: keep it where no node runs.
+Each file is for one host: pass it as --tls-cert on a node, or --cert on a client. Pass ca.pem as
+--tls-ca and --ca. ca.key signs new certificates: keep it off the nodes.
 
-The same command again renews them. Nodes read new files within seconds, and need no restart.";
+Run the command again to renew them. Nodes reload the files within seconds, without a restart.";
 
 /// Validity of a CA, in days.
 const CA_DAYS: u32 = 3650;
@@ -51,23 +51,23 @@ const SECRET: u32 = 0o600;
 /// The flags of `steadfast certs`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Flags {
-    /// A node, by the host names and IP addresses that reach it, with commas between them
+    /// A node's host names and IP addresses, comma-separated
     #[arg(value_name = "HOST[,HOST...]")]
     nodes: Vec<String>,
 
-    /// Make one for a client of this name, too
+    /// Also create a client certificate with this name
     #[arg(long = "client", value_name = "NAME")]
     clients: Vec<String>,
 
-    /// Keep the files in this directory
+    /// Output directory
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
 
-    /// How many days nodes and clients are believed
+    /// Validity of node and client certificates, in days
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 
-    /// Sign with a new CA; the old one stays in ca.pem, behind it, until all have changed
+    /// Sign with a new CA; the old one stays in ca.pem, after it, during the rotation
     #[arg(long)]
     new_ca: bool,
 }

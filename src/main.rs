@@ -45,7 +45,7 @@ const ABOUT: &str = "A strongly consistent, replicated cache: every acknowledged
 /// Examples for `--help`.
 const EXAMPLES: &str = "\
 Examples:
-  steadfast dev                          a cluster on this machine, to try things out
+  steadfast dev                          a local cluster for development
   steadfast start --data ./n1            one node, as in production
   steadfast cluster init --node 127.0.0.1:7401 --node 127.0.0.1:7402 --node 127.0.0.1:7403
   steadfast put greeting hello
@@ -54,10 +54,10 @@ Examples:
 
 /// What `completions --help` says first.
 const COMPLETIONS: &str = "\
-Prints what makes a shell complete these commands.
+Prints a shell completion script.
 
 Examples:
-  source <(steadfast completions bash)                                       this bash
+  source <(steadfast completions bash)                                       the current shell
   steadfast completions bash > /etc/bash_completion.d/steadfast
   steadfast completions zsh > \"${fpath[1]}/_steadfast\"
   steadfast completions fish > ~/.config/fish/completions/steadfast.fish";
@@ -74,7 +74,7 @@ Examples:
     arg_required_else_help = true
 )]
 struct Args {
-    /// Say more on standard error; -vv says all
+    /// Log more to standard error; -vv logs everything
     #[arg(short, long, global = true, display_order = 900, action = clap::ArgAction::Count)]
     verbose: u8,
     #[command(flatten)]
@@ -86,13 +86,13 @@ struct Args {
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Run a node: the same command for the first start and each later one
+    /// Run a node; the same command starts and restarts it
     #[command(long_about = config::HELP)]
     Start(Box<config::Flags>),
-    /// Run a whole cluster on this machine, in the foreground
+    /// Run a local cluster in the foreground
     #[command(long_about = dev::HELP)]
     Dev(dev::Flags),
-    /// Make certificates: a CA, and what it signs for nodes and clients
+    /// Create a CA and certificates for nodes and clients
     #[command(long_about = certs::HELP)]
     Certs(certs::Flags),
     /// Hold a temporary directory for `dev`, until standard input closes
@@ -100,10 +100,10 @@ enum Command {
     DevScratch,
     #[command(flatten)]
     Client(steadfast_cli::command::Command),
-    /// Print what makes a shell complete these commands
+    /// Print a shell completion script
     #[command(long_about = COMPLETIONS)]
     Completions {
-        /// Which shell
+        /// The shell
         shell: clap_complete::Shell,
     },
 }
@@ -135,7 +135,7 @@ fn with_own_help(mut command: clap::Command) -> clap::Command {
             command.mut_args(|arg| {
                 let client = arg.get_help_heading() == Some(steadfast_cli::command::HEADING);
                 if ["start", "dev"].contains(&name) && arg.get_id() == "token_file" {
-                    arg.help("Want this file's token of clients and of the other nodes")
+                    arg.help("Require the token in this file from clients and peers")
                         .help_heading(None)
                 } else if client {
                     arg.hide(true)

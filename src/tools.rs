@@ -27,12 +27,12 @@ pub(crate) struct Tool {
 pub(crate) const TOOLS: &[Tool] = &[
     Tool {
         name: "jepsen",
-        summary: "Break a cluster and see whether it keeps its promises",
+        summary: "Inject faults into a cluster and check its guarantees",
         program: "steadfast-jepsen",
     },
     Tool {
         name: "bench",
-        summary: "Put a load on a cluster, and measure how it answers",
+        summary: "Measure a cluster's throughput and latency",
         program: "steadfast-bench",
     },
 ];

@@ -19,23 +19,22 @@ use crate::wire::{Protocol, Shape};
 
 /// The long help text.
 pub(crate) const HELP: &str = "\
-Puts a load on a cluster, and measures how it answers.
+Measures a cluster's throughput and latency under load.
 
 Examples:
   steadfast bench                                        the cluster of `steadfast dev`
   steadfast bench --rate 5,000 --time 1m --report load.html
   steadfast bench --reads 0 --connections 1 --requests 10,000
   steadfast bench --protocol redis --endpoint 127.0.0.1:6379 --depth 16
-  steadfast bench compare --with etcd                    beside others, on this machine
-  steadfast bench grow                                   as a cluster gets fuller
+  steadfast bench compare --with etcd                    against other servers on this machine
+  steadfast bench grow                                   as the data grows
 
-Without --rate each client asks again once it is answered, which shows how much servers can do. With --rate requests
-are due whatever happens, as those of many people are, and latencies count from then: a moment in which nothing
-moves shows in all requests that it held up.
+Without --rate, each client sends its next request after the previous response, which measures peak
+throughput. With --rate, requests follow a fixed schedule and latency counts from the scheduled
+time, so a stall shows in every request it delays.
 
-Keys are called bench: and ten digits. They are written before they are read, and stay. An answer counts if it is
-the right one, for reads to the last byte of the value; all others are failures, which are told by their kind and
-make this end with exit code 1.";
+Keys are named bench: plus ten digits. They are preloaded, and not deleted afterwards. Every
+response is verified, including each byte read. Failures are reported by kind and cause exit code 1.";
 
 /// Maximum clients, requests at a time, and threads.
 const CONNECTIONS_MAX: u64 = 50_000;
@@ -51,71 +50,71 @@ pub(crate) struct Flags {
     #[arg(skip)]
     pub(crate) named: Vec<String>,
 
-    /// What the servers speak
+    /// Protocol of the servers
     #[arg(long, value_enum, default_value_t = Protocol::Http)]
     pub(crate) protocol: Protocol,
 
-    /// Where requests go
+    /// How requests are routed
     #[arg(long, value_enum, default_value_t = Route::Any)]
     route: Route,
 
-    /// How many clients there are
+    /// Number of clients
     #[arg(short, long, value_name = "COUNT", default_value = "64", value_parser = units::up_to::<CONNECTIONS_MAX>)]
     connections: usize,
 
-    /// How many requests a client sends together, before it waits for all answers
+    /// Pipeline depth: requests a client sends before waiting for the responses
     #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::up_to::<DEPTH_MAX>)]
     depth: usize,
 
-    /// How many threads play the clients
+    /// Number of client threads
     #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::up_to::<THREADS_MAX>)]
     threads: usize,
 
-    /// Requests a second that are due, whatever the servers do
+    /// Send requests at this fixed rate per second (open loop)
     #[arg(long, value_name = "RATE", value_parser = units::rate)]
     rate: Option<f64>,
 
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::time)]
     time: Duration,
 
-    /// How many requests to measure, however long that takes
+    /// Measure this many requests instead of a fixed duration
     #[arg(long, value_name = "COUNT", conflicts_with = "time", value_parser = units::number)]
     requests: Option<u64>,
 
-    /// How long to ask before it is measured
+    /// Warm-up time before measuring
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = units::time)]
     warm_up: Duration,
 
-    /// Which part of the requests are reads, from 0 to 1
+    /// Fraction of requests that are reads, from 0 to 1
     #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = units::share)]
     reads: f64,
 
-    /// How many keys there are
+    /// Number of keys
     #[arg(long, value_name = "COUNT", default_value = "100,000", value_parser = units::keys)]
     keys: u64,
 
-    /// Ask for some keys far more often, by Zipf's law with this exponent, such as 0.99
+    /// Pick keys from a Zipf distribution with this exponent, such as 0.99
     #[arg(long, value_name = "EXPONENT", value_parser = units::exponent)]
     zipf: Option<f64>,
 
-    /// How many bytes a value has
+    /// Value size in bytes
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::value_size)]
     value_size: usize,
 
-    /// Have values expire after so long; then keys may be missing
+    /// TTL of written keys; reads may then miss
     #[arg(long, value_name = "DURATION", value_parser = units::time)]
     ttl: Option<Duration>,
 
-    /// Do not write the keys before they are read; then they may be missing
+    /// Do not preload the keys; reads may then miss
     #[arg(long)]
     no_fill: bool,
 
-    /// Count a write as done once so many replicas have it, by Redis's WAIT
+    /// Wait for this many replicas after each write, using Redis WAIT
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     wait: u32,
 
-    /// Write a page with plots to this file
+    /// Write an HTML report with plots to this file
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }

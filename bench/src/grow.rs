@@ -17,16 +17,16 @@ use crate::wire::Protocol;
 
 /// The long help text.
 pub(crate) const HELP: &str = "\
-Fills a cluster step by step, and measures what that takes and how it answers then.
+Fills a cluster in steps, measuring resource use and performance after each.
 
 Examples:
   steadfast bench grow
   steadfast bench grow --keys 30,000,000 --step 10,000,000 --pipelined
   steadfast bench grow --with steadfast:shards=1 --value-size 256
 
-The cluster is started for it, as for `steadfast bench compare`, and ends with it. After each step 64 clients
-write and read at random, and then writes are due half as fast as they were answered, whatever happens: their
-latencies show whether snapshots get in the way. At the end one node is ended and started again.";
+Starts a temporary cluster, like `steadfast bench compare`. After each step, 64 clients write and
+read random keys. Writes then run at a fixed rate of half the measured throughput, to show the
+effect of snapshots on latency. Finally, one node is restarted.";
 
 /// Clients of all loads.
 const CONNECTIONS: usize = 64;
@@ -38,31 +38,31 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// The flags of `steadfast bench grow`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Flags {
-    /// How many keys there are at the end
+    /// Final number of keys
     #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = units::keys)]
     keys: u64,
 
-    /// How many come with each step
+    /// Keys added per step
     #[arg(long, value_name = "COUNT", default_value = "1,000,000", value_parser = units::keys)]
     step: u64,
 
-    /// How many bytes a value has
+    /// Value size in bytes
     #[arg(long, value_name = "SIZE", default_value = "64", value_parser = units::value_size)]
     value_size: usize,
 
-    /// How long each measurement between two steps takes
+    /// Duration of the measurement after each step
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = units::time)]
     time: Duration,
 
-    /// Write new keys by pipelines of the Redis protocol: several times as fast as by HTTP
+    /// Load keys with Redis pipelining, several times faster than HTTP
     #[arg(long)]
     pipelined: bool,
 
-    /// The cluster: steadfast with settings, such as steadfast:shards=1
+    /// Cluster settings, such as steadfast:shards=1
     #[arg(long, value_name = "SERVERS", default_value = "steadfast")]
     with: Spec,
 
-    /// Where to make the temporary directory; it must be on a disk
+    /// Parent of the temporary directory; must be on a disk
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     dir: PathBuf,
 }

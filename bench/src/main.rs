@@ -56,7 +56,7 @@ const INTERRUPTED: i32 = 130;
     name = "bench",
     bin_name = "steadfast bench",
     version,
-    about = "Put a load on a cluster, and measure how it answers",
+    about = "Measure a cluster's throughput and latency",
     long_about = flags::HELP,
     mut_arg("show_curl", |arg| arg.hide(true))
 )]
@@ -73,13 +73,13 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measure servers side by side on this machine
+    /// Benchmark servers side by side on this machine
     #[command(long_about = compare::HELP, after_long_help = compare::help())]
     Compare(Box<compare::Flags>),
-    /// Measure a cluster as it gets fuller
+    /// Benchmark a cluster as its data grows
     #[command(long_about = grow::HELP)]
     Grow(Box<grow::Flags>),
-    /// Become a program that ends with its parent
+    /// Run a program that exits with its parent
     #[command(hide = true)]
     Hold {
         parent: i32,

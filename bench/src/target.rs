@@ -32,9 +32,9 @@ const READ_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Route {
-    /// Each client asks one server for all keys; clients are spread over the servers
+    /// Each client sends all requests to one server; clients are spread over the servers
     Any,
-    /// Each request goes to the server that leads its key, as from a client that routes itself
+    /// Each request goes to its key's leader, as with a cluster-aware client
     Leader,
 }
 

@@ -37,13 +37,13 @@ pub enum Exit {
 /// The part of `--help` that lists them.
 pub const HELP: &str = "\
 Exit codes:
-  0  done                      6  unavailable: not applied, safe to retry
-  1  unexpected error          7  outcome unknown: read back before you retry
-  2  wrong usage               8  what was waited for did not come in time
+  0  success                   6  unavailable: not applied, safe to retry
+  1  unexpected error          7  outcome unknown: read the key before you retry
+  2  usage error               8  timed out while waiting
   3  no such key or shard      9  refused by a safety check
-  4  precondition failed      10  the cluster is not healthy
-  5  not authorised           11  a consistency violation was found
-                             13  consistency could not be decided";
+  4  precondition failed      10  cluster unhealthy, or export or import left data out
+  5  not authorised           11  consistency violation found
+                              13  consistency check inconclusive";
 
 impl Exit {
     /// Returns the exit code for an answer that is a problem.

@@ -19,15 +19,15 @@ use crate::workload::Protocol;
 
 /// The long help text.
 pub const HELP: &str = "\
-Says which faults can be injected on this machine, and what to install for the others.
+Shows which faults can be injected on this machine, and what to install for the others.
 
 Examples:
   steadfast jepsen doctor
   sudo steadfast jepsen doctor
 
-As root it tries: it makes two network namespaces and two small file systems, cuts a link, cuts a power
-supply, fills and freezes a disk, takes hold of a process, and removes all of it. A fault that is missing is
-skipped by `steadfast jepsen run`, which says so and exits with 13 at best.";
+As root, it tests them: it creates two network namespaces and two small file systems, cuts a link,
+simulates a power cut, fills and freezes a disk, attaches to a process, and cleans up.
+`steadfast jepsen run` reports and skips unavailable faults, and then exits with 13 at best.";
 
 /// Says what can be broken here.
 #[derive(Clone, Debug, clap::Args)]

@@ -369,23 +369,23 @@ fn caught(results: &Results, outcome: &Outcome) -> Vec<String> {
 
 /// The long help text.
 pub const HELP: &str = "\
-Starts clusters that are broken on purpose, each in one way, and shows what catches it; then
-clusters that are whole, under the same faults, of which nothing may be caught.
+Runs clusters with one deliberate bug each and shows which check catches it. Then runs control
+clusters under the same faults, which must pass.
 
 Examples:
   cargo build --features mutants
   sudo target/debug/steadfast jepsen mutants
   target/debug/steadfast jepsen mutants --id ack-before-quorum --id follower-read --control 2
 
-It takes such a build, which can be broken.
+Requires a build with the mutants feature.
 
-What is broken on disk is hunted twice: power cuts must catch it, and kill -9 must not.
+Durability mutants are tested twice: power cuts must catch them, and kill -9 must not.
 
-Each run has its folder, with a report, and can be done again:
+Each run has its own directory and report, and can be replayed:
   STEADFAST_MUTANT=no-read-index steadfast jepsen run --schedule FOLDER/schedule.json
 
-Exits with 0 if every mutant was caught as it must be and every whole cluster was green, 11 if not,
-and 13 if some could not be hunted here, or nothing was started at all.";
+Exits with 0 if every mutant was caught as expected and every control run passed, 11 if not, and 13
+if some mutants could not be tested here or nothing ran.";
 
 /// Maximum control runs: one with insufficient coverage is repeated, as in `test-all`.
 const CONTROL_RUNS_MAX: usize = 2;
@@ -393,28 +393,27 @@ const CONTROL_RUNS_MAX: usize = 2;
 /// The matrix, and what is caught.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Mutants {
-    /// Hunt this one alone; several times for several [default: all]
+    /// Test only this mutant; repeatable [default: all]
     #[arg(long, value_name = "NAME", value_parser = known)]
     id: Vec<String>,
 
-    /// Where nodes live [default: netns if `doctor` says that it is available]
+    /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
     env: Option<Kind>,
 
-    /// How long one mutant may be hunted, over several runs, such as 90s
+    /// Time limit per mutant across runs, such as 90s
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = time)]
     budget: Duration,
 
-    /// How many runs with whole nodes
+    /// Number of control runs without a mutant
     #[arg(long, value_name = "COUNT", default_value = "20")]
     control: usize,
 
-    /// The seed of the first run; each run takes the next
+    /// Seed of the first run, incremented for each run
     #[arg(long, value_name = "NUMBER", default_value = "1")]
     seed: u64,
 
-    /// Keep everything in this folder, which must be empty or not there
-    /// [default: one of its own in jepsen-runs]
+    /// Output directory, which must be empty or absent [default: a new one in jepsen-runs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

@@ -23,7 +23,7 @@ pub(super) const OTHERS: [&str; 5] = [
 
 /// The long help text.
 pub(crate) const HELP: &str = "\
-Runs a node: the same command for the first start and each later one.
+Runs a node. The same command starts and restarts it.
 
 Examples:
   steadfast start --data ./n1
@@ -33,17 +33,16 @@ Examples:
       --advertise-http db1.example:7301 --advertise-peer db1.example:7401 \\
       --token-file /etc/steadfast.token
 
-A new node waits for `steadfast cluster init`. After that, what it belongs to is on its disk: the
-command stays the same for ever.
+A new node waits for `steadfast cluster init`. Membership is then stored on disk, so the command
+never changes.
 
-Every flag is also a variable and a key of the settings file: --memory-max 512MiB is
-STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags go before the environment, and the
-environment before the file. Without a flag, in these two alone: heartbeat_ms (100),
-election_ms_min (400), election_ms_max (600), segment_bytes (64MiB), segments_max (32),
-log_memory_bytes_max (192MiB).
-STEADFAST_LOG says what to trace, such as info,openraft=debug.
+Every flag is also an environment variable and a settings file key: --memory-max 512MiB is
+STEADFAST_MEMORY_MAX=512MiB and memory_max = \"512MiB\". Flags override the environment, which
+overrides the file. These settings have no flag: heartbeat_ms (100), election_ms_min (400),
+election_ms_max (600), segment_bytes (64MiB), segments_max (32), log_memory_bytes_max (192MiB).
+STEADFAST_LOG sets the log filter, such as info,openraft=debug.
 
-SIGTERM hands leadership over and stops within 8 seconds; a second one stops at once.";
+SIGTERM transfers leadership and stops the node within 8 seconds; a second one stops it at once.";
 
 /// The flags of `steadfast start`.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -51,7 +50,7 @@ pub(crate) struct Flags {
     /// Read settings from this TOML file
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Die with this process, which started this one
+    /// Exit when this parent process exits
     #[arg(long, value_name = "PID", hide = true)]
     pub(crate) parent: Option<i32>,
     #[command(flatten)]
@@ -62,104 +61,105 @@ pub(crate) struct Flags {
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Layer {
-    /// Keep all data in this directory; it is made if the one above it exists
+    /// Data directory; created if its parent exists
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
 
-    /// Listen for clients here [default: 127.0.0.1:7301]
+    /// Listen address for HTTP clients [default: 127.0.0.1:7301]
     #[arg(long, value_name = "ADDR")]
     pub(crate) http: Option<String>,
 
-    /// Listen for the other nodes here [default: 127.0.0.1:7401]
+    /// Listen address for peers [default: 127.0.0.1:7401]
     #[arg(long, value_name = "ADDR")]
     pub(crate) peer: Option<String>,
 
-    /// Listen for Redis clients here; the usual address is 127.0.0.1:7501 [default: nowhere]
+    /// Listen address for Redis clients, usually 127.0.0.1:7501 [default: disabled]
     #[arg(long, value_name = "ADDR")]
     pub(crate) redis: Option<String>,
 
-    /// Listen for Redis clients that route themselves here, usually 127.0.0.1:7601 [default: nowhere]
+    /// Listen address for Redis Cluster clients, usually 127.0.0.1:7601 [default: disabled]
     #[arg(long, value_name = "ADDR")]
     pub(crate) redis_cluster: Option<String>,
 
-    /// Tell clients to reach this node at this HOST:PORT [default: as --http]
+    /// HOST:PORT to advertise to clients [default: same as --http]
     #[arg(long, value_name = "ADDR")]
     pub(crate) advertise_http: Option<String>,
 
-    /// Tell the other nodes to reach this one at this HOST:PORT [default: as --peer]
+    /// HOST:PORT to advertise to peers [default: same as --peer]
     #[arg(long, value_name = "ADDR")]
     pub(crate) advertise_peer: Option<String>,
 
-    /// Ask for the other nodes here if they have moved: any nodes, or a name that leads to all
+    /// Peer addresses for finding nodes that have moved: any nodes, or a name that resolves to all
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
     #[serde(default, deserialize_with = "list_or_text")]
     pub(crate) seeds: Option<Vec<String>>,
 
-    /// Name what fails together with this node, such as its rack or availability zone [default: as before]
+    /// Failure domain, such as a rack or availability zone [default: unchanged]
     #[arg(long, value_name = "ZONE")]
     pub(crate) zone: Option<String>,
 
-    /// Listen on addresses that other machines reach, without a token
+    /// Allow listening on non-loopback addresses without a token
     #[arg(long, num_args = 0, default_missing_value = "true")]
     #[serde(default, deserialize_with = "bool_or_text")]
     pub(crate) insecure: Option<bool>,
 
-    /// What clients and nodes must know: a file. The flag is one of all commands.
+    /// The cluster token file. Its flag is global.
     #[arg(skip)]
     pub(crate) token_file: Option<PathBuf>,
 
-    /// Append who changed the cluster and who was refused to this file [default: standard error]
+    /// Append cluster changes and denied requests to this file [default: standard error]
     #[arg(long, value_name = "FILE")]
     pub(crate) audit_log: Option<PathBuf>,
 
-    /// Speak TLS on all ports: this node's certificate, in PEM, with those between it and a CA behind it
+    /// Enable TLS on all ports with this PEM certificate, followed by any intermediates
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_cert: Option<PathBuf>,
 
-    /// The private key of that certificate, in PEM [default: in the same file]
+    /// The certificate's private key, in PEM [default: the certificate file]
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_key: Option<PathBuf>,
 
-    /// The CAs, in PEM, that sign the certificates of nodes and clients
+    /// Trusted CAs for node and client certificates, in PEM
     #[arg(long, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
 
-    /// Serve only clients that show a certificate of such a CA
+    /// Require client certificates signed by a trusted CA
     #[arg(long, num_args = 0, default_missing_value = "true")]
     #[serde(default, deserialize_with = "bool_or_text")]
     pub(crate) tls_client_certs: Option<bool>,
 
-    /// Serve clients and nodes without TLS, too, while a cluster changes to it
+    /// Also accept plaintext clients and peers, while migrating to TLS
     #[arg(long, num_args = 0, default_missing_value = "true")]
     #[serde(default, deserialize_with = "bool_or_text")]
     pub(crate) tls_optional: Option<bool>,
 
-    /// Memory of the whole process, such as 4GiB; data, log and clients get parts of it [default: that of the container]
+    /// Process memory limit, such as 4GiB, shared by data, log and clients [default: the
+    /// container's limit]
     #[arg(long, value_name = "SIZE")]
     pub(crate) memory_limit: Option<Size>,
 
-    /// How large the data may get, such as 512MiB; then writes are refused, or keys evicted [default: none, or
-    /// what --memory-limit has room for]
+    /// Data size limit, such as 512MiB, at which writes are refused or keys evicted [default:
+    /// derived from --memory-limit, or none]
     #[arg(long, value_name = "SIZE")]
     pub(crate) memory_max: Option<Size>,
 
-    /// Spread shards and connections over so many threads [default: one for each core, at most 16]
+    /// Threads for shards and connections [default: one per core, at most 16]
     #[arg(long, value_name = "COUNT")]
     pub(crate) threads: Option<Number>,
 
     /// Milliseconds between a leader's heartbeats.
     #[arg(skip)]
     pub(crate) heartbeat_ms: Option<Number>,
-    /// Least milliseconds without a leader before a follower campaigns.
+    /// Minimum election timeout, in milliseconds.
     #[arg(skip)]
     pub(crate) election_ms_min: Option<Number>,
-    /// Most such milliseconds.
+    /// Maximum election timeout, in milliseconds.
     #[arg(skip)]
     pub(crate) election_ms_max: Option<Number>,
-    /// Bytes of a segment of the log.
+    /// Log segment size, in bytes.
     #[arg(skip)]
     pub(crate) segment_bytes: Option<Size>,
-    /// Segments past which shards are made to snapshot.
+    /// Number of segments that forces shards to snapshot.
     #[arg(skip)]
     pub(crate) segments_max: Option<Number>,
     /// Bytes of log entries kept in memory.

@@ -42,45 +42,45 @@ pub(crate) use place::serve as serve_scratch;
 
 /// The long help text.
 pub(crate) const HELP: &str = "\
-Runs a whole cluster on this machine, in the foreground, to try things out.
+Runs a local cluster in the foreground, for development.
 
 Examples:
   steadfast dev
-  steadfast dev --data ./cluster            keeps the data; the same command goes on with it
+  steadfast dev --data ./cluster            keep the data across runs
   steadfast dev --nodes 5 --shards 12
   steadfast dev --nodes 1                   one node: starts fastest, for tests
-  steadfast dev --tls                       as a cluster with certificates
+  steadfast dev --tls                       with generated certificates
   steadfast dev --base-port 9300            HTTP at 9301, ..., peers at 9401, ..., Redis at 9501, ...
 
-On a terminal single keys kill the leader (k), restart it (r), stop and continue it as a broken
-network would (p), show the status (s) and quit (q). Without one it runs until SIGTERM or SIGINT.
+On a terminal, press k to kill the leader, r to restart it, p to pause or resume it, s for the
+status and q to quit. Without a terminal, it runs until SIGTERM or SIGINT.
 
-Without --data everything is in a temporary directory that goes when dev ends. The nodes are
-processes of this program, with STEADFAST_SEGMENT_BYTES=16MiB so that they start fast, and with
-STEADFAST_THREADS=1, as they share the cores. Variables that you set go before these, and all are
-handed on to them, such as STEADFAST_MEMORY_MAX=64MiB or STEADFAST_LOG=debug.";
+Without --data, it uses a temporary directory that is deleted on exit. Nodes are child processes,
+with STEADFAST_SEGMENT_BYTES=16MiB for a fast start and STEADFAST_THREADS=1 because they share the
+cores. They inherit your variables, which take precedence, such as STEADFAST_MEMORY_MAX=64MiB or
+STEADFAST_LOG=debug.";
 
 /// The flags of `steadfast dev`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Flags {
-    /// How many nodes, 1 or 3 to 9 [default: 3]
+    /// Number of nodes, 1 or 3 to 9 [default: 3]
     #[arg(long, value_name = "COUNT", value_parser = node_count)]
     nodes: Option<u16>,
 
-    /// How many shards the keys are spread over [default: 6]
+    /// Number of data shards [default: 6]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     shards: Option<u32>,
 
-    /// Keep the data in this directory, which is made if need be [default: a temporary one]
+    /// Data directory, created if needed [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 
-    /// Node n listens at this port + n for clients, + 100 + n for peers, and + 200 + n and + 300 + n for Redis
-    /// clients [default: 7300]
+    /// Node n listens on this port + n for HTTP, + 100 + n for peers, and + 200 + n and + 300 + n
+    /// for Redis clients [default: 7300]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_000))]
     base_port: Option<u16>,
 
-    /// Speak TLS, with certificates that are made for it
+    /// Enable TLS with generated certificates
     #[arg(long)]
     tls: bool,
 }

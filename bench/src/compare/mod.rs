@@ -23,7 +23,7 @@ pub(crate) mod case;
 
 /// The long help text.
 pub(crate) const HELP: &str = "\
-Measures this cluster beside other servers, all on this machine and with the same work.
+Benchmarks steadfast against other servers on this machine, with the same workloads.
 
 Examples:
   steadfast bench compare --with etcd
@@ -31,17 +31,17 @@ Examples:
   steadfast bench compare --with steadfast:shards=1 --with steadfast:shards=48
   steadfast bench compare --with steadfast --with steadfast:binary=/old/steadfast
 
-Servers are started for it, on free ports of loopback and in a temporary directory, and end with it. Three
-nodes of steadfast take part in any case, and are first; name them for other settings: shards, nodes (1, or 3
-to 9), binary, tls (true), eviction (a policy), and any other of `steadfast start` as it stands in a settings
-file, such as steadfast:heartbeat_ms=200.
+Servers run on free loopback ports in a temporary directory, and stop afterwards. A three-node
+steadfast cluster always runs first. Name it to change its settings: shards, nodes (1, or 3 to 9),
+binary, tls (true), eviction (a policy), or any settings file key of `steadfast start`, such as
+steadfast:heartbeat_ms=200.
 
-  etcd    three members, asked by the JSON gateway
-  redis   for writes a primary with two replicas, each with appendfsync always, and WAIT 1 behind the
-          writes that are sent together; for all else a single one that keeps nothing
-  bare    HTTP and a map and nothing else, from examples/bare.rs: what HTTP alone costs
+  etcd    three members, through the JSON gateway
+  redis   for writes, a primary and two replicas with appendfsync always, and WAIT 1 after each
+          pipeline; otherwise a single server without persistence
+  bare    a minimal HTTP server over a map (examples/bare.rs), to show the cost of HTTP alone
 
-Everything runs on the same processors, the load generator too. So read ratios, not rates.";
+The servers and the load generator share the same CPUs, so compare ratios, not absolute rates.";
 
 /// Returns what `--help` says last.
 pub(crate) fn help() -> String {
@@ -58,31 +58,31 @@ const FILLERS: usize = 64;
 /// The flags of `steadfast bench compare`.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Flags {
-    /// Servers to compare with: etcd, redis, bare, or steadfast with settings; repeat it for others
+    /// Server to compare with: etcd, redis, bare, or steadfast with settings; repeatable
     #[arg(long = "with", value_name = "SERVERS")]
     with: Vec<Spec>,
 
-    /// Loads to measure, with commas between them [default: all that fit]
+    /// Comma-separated workloads to measure [default: all that apply]
     #[arg(long, value_name = "LOAD", value_delimiter = ',')]
     only: Vec<String>,
 
-    /// How often each is measured
+    /// Number of rounds per workload
     #[arg(long, value_name = "COUNT", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
 
-    /// How long each time
+    /// Duration of each round
     #[arg(long, value_name = "DURATION", default_value = "4s", value_parser = units::time)]
     time: Duration,
 
-    /// How many keys there are
+    /// Number of keys
     #[arg(long, value_name = "COUNT", default_value = "10,000", value_parser = units::keys)]
     keys: u64,
 
-    /// How many bytes a value has
+    /// Value size in bytes
     #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::value_size)]
     value_size: usize,
 
-    /// Where to make the temporary directory; it must be on a disk
+    /// Parent of the temporary directory; must be on a disk
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     dir: PathBuf,
 }

@@ -30,7 +30,7 @@ pub(crate) enum Protocol {
     Http,
     /// The JSON gateway of etcd
     Etcd,
-    /// The Redis protocol: of steadfast, Redis or any other server
+    /// The Redis protocol, for steadfast, Redis or any compatible server
     Redis,
 }
 

@@ -15,21 +15,21 @@ use crate::output::data::Data;
 
 /// The long help text.
 pub(super) const BATCH_HELP: &str = "\
-Carries out many operations, each by itself: those on keys of one slot in order.
+Runs multiple independent operations. Those in the same slot run in order.
 
 Examples:
   steadfast batch @ops.ndjson                  from a file
   jq -c -f ops.jq | steadfast batch -          from standard input
 
-Operations are lines of JSON, or what POST /v1/batch takes:
+Operations are JSON lines, or the body of POST /v1/batch:
 
   {\"put\": {\"key\": \"a\", \"value\": \"1\", \"ttl\": \"60s\"}}
   {\"delete\": {\"key\": \"b\", \"if\": {\"revision\": \"7\"}}}
   {\"incr\": {\"key\": \"c\", \"by\": 5}}
   {\"get\": {\"key\": \"d\"}}
 
-There may be any number of them: they are sent 1000 at a time. Prints what came of each, and exits with
-that of the worst: 7 if the outcome of one is unknown.";
+Any number of operations is accepted, and sent 1000 at a time. Prints each result and exits with the
+worst code: 7 if any outcome is unknown.";
 
 /// Longest text of a batch: it is held in memory, with what came of it.
 const BYTES_MAX: usize = 256 << 20;
@@ -37,7 +37,7 @@ const BYTES_MAX: usize = 256 << 20;
 /// Carries out many operations.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Batch {
-    /// The operations; @FILE: what a file holds; -: standard input
+    /// The operations, @FILE to read a file, or - for standard input
     #[arg(value_name = "JSON|-|@FILE")]
     operations: OsString,
 }
@@ -93,27 +93,27 @@ fn key(op: &Op) -> Vec<u8> {
 
 /// The long help text.
 pub(super) const TXN_HELP: &str = "\
-Changes several keys at once: all operations take effect, with one version, or none does. The keys
-must be in one slot, as those are whose text between the first braces is the same.
+Runs an atomic transaction: all operations take effect with one version, or none does. The keys must
+be in one slot, so give them the same {tag}.
 
 Examples:
   steadfast txn @move.json                 from a file
   jq -n -f move.jq | steadfast txn -       from standard input
 
-The transaction is what POST /v1/txn takes, as JSON:
+The transaction is the JSON body of POST /v1/txn:
 
   {\"if\":   [{\"key\": \"{a}from\", \"revision\": \"7\"}, {\"key\": \"{a}to\", \"exists\": true}],
    \"then\": [{\"incr\": {\"key\": \"{a}from\", \"by\": -5, \"min\": 0}},
             {\"incr\": {\"key\": \"{a}to\", \"by\": 5}}],
    \"else\": [{\"get\": {\"key\": \"{a}from\"}}, {\"get\": {\"key\": \"{a}to\"}}]}
 
-Exits with 0 if the conditions held and with 4 if they did not, so that `else` was carried out, or
-if a number could not be counted, so that nothing was; and with 7 if nobody knows what was.";
+Exits with 0 if the conditions held, 4 if they did not (`else` ran) or an increment failed (nothing
+was applied), and 7 if the outcome is unknown.";
 
 /// Changes several keys at once.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Txn {
-    /// The transaction; @FILE: what a file holds; -: standard input
+    /// The transaction, @FILE to read a file, or - for standard input
     #[arg(value_name = "JSON|-|@FILE")]
     transaction: OsString,
 }
@@ -139,21 +139,22 @@ fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CommandError> {
 
 /// The long help text.
 pub(super) const DO_HELP: &str = "\
-Carries out any operation on data, in the words that Redis has for it.
+Runs any Redis data command.
 
 Examples:
-  steadfast do EXPIRE session/7 1800         half an hour from now on
-  steadfast do TTL session/7                 what is left of it, in seconds
-  steadfast do GETEX session/7 EX 1800       read it, and renew it
-  steadfast do GETDEL ticket/42              take it once
+  steadfast do EXPIRE session/7 1800         expire in half an hour
+  steadfast do TTL session/7                 remaining TTL in seconds
+  steadfast do GETEX session/7 EX 1800       read it and renew its TTL
+  steadfast do GETDEL ticket/42              read and delete it
 
-Exits with 3 if the answer is nothing, with 4 if what the key holds does not allow it, and with 7 if nobody
-knows whether it was carried out.";
+Exits with 3 if the reply is nil, 4 if the key's value does not allow the command, and 7 if the
+outcome is unknown.";
 
 /// Carries out any operation on data.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Do {
-    /// The operation's name, and its words; `--` before one that begins with a dash and is no number
+    /// The command and its arguments; put `--` before a non-numeric argument that starts with a
+    /// dash
     #[arg(required = true, value_name = "WORD", allow_negative_numbers = true)]
     words: Vec<OsString>,
 }

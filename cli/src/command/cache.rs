@@ -13,34 +13,34 @@ use crate::output::cache::{CacheReport, TopReport};
 
 /// The long help text.
 pub(super) const HELP: &str = "\
-Shows how well the cluster does as a cache.
+Shows cache statistics.
 
 Examples:
   steadfast cache status
-  steadfast cluster eviction allkeys-lfu        make room when nodes are full
-  steadfast keys --big                          what takes the room";
+  steadfast cluster eviction allkeys-lfu        evict keys when nodes are full
+  steadfast keys --big                          the largest keys";
 
 const STATUS_HELP: &str = "\
-Shows how many reads found something, how many keys there are, and how many went to make room.
+Shows the hit ratio, and the number of keys and evictions.
 
 Examples:
   steadfast cache status
   steadfast cache status -o json
 
-Counts are since the nodes started; a namespace's evictions, since it was created.
-Each node that answers tells of the shards that it leads.";
+Counters start with each node; a namespace's evictions count from its creation. Each reachable node
+reports the shards it leads.";
 
 /// The long help text.
 pub(super) const KEYS_HELP: &str = "\
-Shows which keys are largest, or used most.
+Shows the largest or most used keys.
 
 Examples:
   steadfast keys --big
   steadfast keys --hot --limit 5
-  steadfast list PREFIX             all of them, by name
+  steadfast list PREFIX             all keys, by name
 
-Leaders look at all their keys, a few at a time, while they serve as ever. Uses are counted once a node is half full, if keys
-are evicted by use (lfu, lru, s3-fifo): see `steadfast cluster eviction`.";
+Leaders scan their keys incrementally while serving. Usage is tracked once a node is half full, and
+only with an lfu, lru or s3-fifo policy: see `steadfast cluster eviction`.";
 
 /// The commands about the cluster as a cache.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -53,15 +53,15 @@ pub enum Cache {
 /// Shows keys that stand out.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Keys {
-    /// The largest
+    /// Show the largest keys
     #[arg(long, required_unless_present = "hot", conflicts_with = "hot")]
     big: bool,
 
-    /// Those that are used most
+    /// Show the most used keys
     #[arg(long)]
     hot: bool,
 
-    /// How many
+    /// Number of keys to show
     #[arg(long, value_name = "COUNT", default_value = "10", value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
 }
@@ -116,14 +116,14 @@ async fn ask<T>(
 
 /// The long help text.
 pub(super) const NAMESPACE_HELP: &str = "\
-Gives a key prefix its own quota, eviction policy, default time to live and largest value.
+Sets a quota, eviction policy, default TTL and maximum value size for a key prefix.
 
 Examples:
   steadfast namespace set pages --prefix page: --quota 1GiB --policy lru --default-ttl 1h
   steadfast namespace set locks --prefix lock: --policy noeviction
   steadfast namespace list
   steadfast namespace delete pages
-  steadfast cache status                        what each holds";
+  steadfast cache status                        usage per namespace";
 
 /// The commands about namespaces.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -134,28 +134,28 @@ pub enum Namespace {
     /// Create a namespace, or replace all its settings
     #[command(long_about = NAMESPACE_HELP)]
     Set {
-        /// The namespace
+        /// Namespace name
         name: String,
-        /// What its keys start with
+        /// Key prefix
         #[arg(long)]
         prefix: String,
-        /// Most memory for its keys, such as 512MiB; each shard gets an equal share
+        /// Memory quota, such as 512MiB; split equally between shards
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// Which of its keys may be evicted [default: none at the quota; on a full node, as the cluster's policy says]
+        /// Eviction policy [default: no eviction at the quota; the cluster's policy on a full node]
         #[arg(long, value_parser = POLICIES)]
         policy: Option<String>,
-        /// Time to live of keys that are written without one, such as 30m
+        /// TTL of keys written without one, such as 30m
         #[arg(long, value_name = "DURATION")]
         default_ttl: Option<String>,
-        /// Largest string or whole collection, such as 64KiB
+        /// Maximum size of a string or collection, such as 64KiB
         #[arg(long, value_name = "SIZE")]
         max_value: Option<String>,
     },
-    /// Delete a namespace; its keys stay
+    /// Delete a namespace, but keep its keys
     #[command(long_about = NAMESPACE_HELP)]
     Delete {
-        /// The namespace
+        /// Namespace name
         name: String,
     },
 }

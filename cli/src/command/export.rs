@@ -18,44 +18,44 @@ use crate::output::data::Data;
 
 /// The long help text.
 pub(super) const HELP: &str = "\
-Exports keys with their values and times to live, as lines of JSON that `steadfast import` reads.
+Exports keys with their values and TTLs as JSON lines, for `steadfast import`.
 
 Examples:
   steadfast export -f all.ndjson               all keys
-  steadfast export cart/ -f carts.ndjson       those that begin with cart/
-  steadfast export -f all.ndjson --resume      go on where an export into this file was cut
+  steadfast export cart/ -f carts.ndjson       keys with the prefix cart/
+  steadfast export -f all.ndjson --resume      resume an interrupted export
   steadfast export > all.ndjson
-  steadfast export --data ./n1 --data ./n2 -f all.ndjson     of nodes that do not run
-  steadfast export -f all.ndjson --consistency stale         also without a majority
+  steadfast export --data ./n1 --data ./n2 -f all.ndjson     from stopped nodes
+  steadfast export -f all.ndjson --consistency stale         works without a quorum
 
-Each page of 1000 keys is as of its own moment: the whole is no snapshot. A file that is whole ends
-with a line {\"end\": ..}.
+Each page of 1000 keys is read separately, so an export is not a point-in-time snapshot. A complete
+file ends with the line {\"end\": ..}.
 
-With --data it reads the directories of stopped nodes of one cluster, and changes nothing there: a way out
-when its majority is lost for good. Of each shard it takes the replica that has come furthest, up to the
-last entry that this one knew to be committed, and says how old that is. Exits with 10 if shards are
-missing in these directories.";
+With --data, reads the directories of a cluster's stopped nodes without modifying them, to recover
+from permanent quorum loss. For each shard it exports the most up-to-date replica, up to the last
+entry that replica knew was committed, and reports its age. Exits with 10 if the directories lack
+any shard.";
 
 /// Exports keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Export {
-    /// What the keys begin with; without it, all
+    /// Key prefix [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
 
-    /// Write to this file, which must not be there yet; without it, to standard output
+    /// Write to this file, which must not exist [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
 
-    /// Go on after the last cursor in the file, if it is there
+    /// Resume after the last cursor in the file, if it exists
     #[arg(long, requires = "file")]
     resume: bool,
 
-    /// Read the data directory of a node that does not run; repeat it for others of its cluster
+    /// Read the data directory of a stopped node; repeat for other nodes of the cluster
     #[arg(long, value_name = "DIR", conflicts_with = "resume")]
     data: Vec<PathBuf>,
 
-    /// Export what is not known to be committed, too: acknowledged writes may be among it
+    /// Include entries not known to be committed, which may hold acknowledged writes
     #[arg(long, requires = "data")]
     uncommitted: bool,
 

@@ -40,7 +40,7 @@ pub const HEADING: &str = "Client options";
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = HEADING)]
 pub struct Globals {
-    /// A node to ask; repeat it to name others for when it is down
+    /// Node to connect to; repeat for failover
     #[arg(
         long = "endpoint",
         value_name = "HOST:PORT",
@@ -51,35 +51,35 @@ pub struct Globals {
     )]
     pub endpoints: Vec<String>,
 
-    /// Show this file's token, without which a cluster may answer nothing
+    /// Authenticate with the token in this file
     #[arg(long, value_name = "FILE", global = true, env = TOKEN_FILE_ENV, hide_env_values = true)]
     pub token_file: Option<PathBuf>,
 
-    /// Believe nodes whose certificates these CAs have signed, and speak TLS [default: this machine's CAs]
+    /// Use TLS and trust the CAs in this file [default: the system's CAs]
     #[arg(long, value_name = "FILE", global = true, env = CA_ENV, hide_env_values = true)]
     pub ca: Option<PathBuf>,
 
-    /// Show this certificate to nodes that ask for one: a file that holds its private key, too
+    /// Client certificate and its private key, in one file
     #[arg(long, value_name = "FILE", global = true, env = CERT_ENV, hide_env_values = true)]
     pub cert: Option<PathBuf>,
 
-    /// Print the curl command of each request, too; a token stands in it as `$(cat FILE)`
+    /// Also print each request as a curl command, with the token as `$(cat FILE)`
     #[arg(long, global = true)]
     pub show_curl: bool,
 
-    /// How to print results: for people, for programs, or the bare value
+    /// Output format
     #[arg(short, long, value_name = "FORMAT", global = true, default_value = "table")]
     pub output: Format,
 
-    /// How long a request may take, such as 500ms or 10s; at most 30s
+    /// Request timeout, such as 500ms or 10s; at most 30s
     #[arg(long, value_name = "DURATION", global = true, value_parser = timeout)]
     pub timeout: Option<Duration>,
 
-    /// Print results and errors, and nothing else
+    /// Print only results and errors
     #[arg(short, long, global = true)]
     pub quiet: bool,
 
-    /// Print without colours, as NO_COLOR=1 does too
+    /// Disable colours, like NO_COLOR=1
     #[arg(long, global = true)]
     pub no_color: bool,
 }
@@ -114,31 +114,31 @@ impl Globals {
 /// The commands that talk to a cluster.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Found a cluster, or look at it
+    /// Bootstrap or inspect a cluster
     #[command(subcommand, long_about = cluster::HELP)]
     Cluster(cluster::Cluster),
-    /// List nodes; add, remove, replace and drain them
+    /// List, add, remove, replace and drain nodes
     #[command(subcommand, long_about = node::HELP)]
     Node(node::Node),
-    /// Stop replicas from moving, and let them move again
+    /// Pause and resume replica moves
     #[command(subcommand, long_about = node::PLACEMENT_HELP)]
     Placement(node::Placement),
-    /// Show how the cluster does as a cache
+    /// Show cache statistics
     #[command(subcommand, long_about = cache::HELP)]
     Cache(cache::Cache),
-    /// Give key prefixes their own quota, eviction policy and time to live
+    /// Set a quota, eviction policy and TTL per key prefix
     #[command(subcommand, long_about = cache::NAMESPACE_HELP)]
     Namespace(cache::Namespace),
-    /// Look at single shards, move their leaders, snapshot them
+    /// Inspect shards, transfer leadership, take snapshots
     #[command(subcommand, long_about = shard::HELP)]
     Shard(shard::Shard),
-    /// Say what users may do
+    /// Manage roles
     #[command(subcommand, long_about = users::ROLE_HELP)]
     Role(users::Role),
-    /// Manage who logs in
+    /// Manage users
     #[command(subcommand, long_about = users::USER_HELP)]
     User(users::User),
-    /// Make and revoke tokens of users
+    /// Create and revoke user tokens
     #[command(subcommand, long_about = users::TOKEN_HELP)]
     Token(users::Token),
     /// Read a key
@@ -153,34 +153,34 @@ pub enum Command {
     /// List keys in order
     #[command(long_about = read::LIST_HELP)]
     List(read::List),
-    /// Print changes of keys as they happen
+    /// Stream key changes
     #[command(long_about = read::WATCH_HELP)]
     Watch(read::Watch),
-    /// Show which keys are largest, or used most
+    /// Show the largest or most used keys
     #[command(long_about = cache::KEYS_HELP)]
     Keys(cache::Keys),
-    /// Read many keys at once
+    /// Read multiple keys
     #[command(long_about = read::MGET_HELP)]
     Mget(read::Mget),
-    /// Add to the number under a key
+    /// Increment a counter
     #[command(long_about = write::INCR_HELP)]
     Incr(write::Incr),
-    /// Change several keys at once, or none
+    /// Run an atomic multi-key transaction
     #[command(long_about = batch::TXN_HELP)]
     Txn(batch::Txn),
-    /// Carry out many operations, each by itself
+    /// Run multiple independent operations
     #[command(long_about = batch::BATCH_HELP)]
     Batch(batch::Batch),
-    /// Carry out any operation on data
+    /// Run any Redis data command
     #[command(name = "do", long_about = batch::DO_HELP)]
     Do(batch::Do),
-    /// Export keys as lines of JSON
+    /// Export keys as JSON lines
     #[command(long_about = export::HELP)]
     Export(export::Export),
     /// Import an export, or a list of keys and values
     #[command(long_about = import::HELP)]
     Import(import::Import),
-    /// Print the version of this program, and that of a node if one can be reached
+    /// Print the client version, and a node's if one is reachable
     #[command(long_about = cluster::VERSION_HELP)]
     Version(cluster::Version),
 }

@@ -31,20 +31,20 @@ use crate::output::tables::size;
 
 /// The long help text.
 pub(super) const HELP: &str = "\
-Lists the nodes of the cluster; adds, removes, replaces and drains them, while it serves.
+Lists, adds, removes, replaces and drains nodes while the cluster stays online.
 
 Examples:
   steadfast node list                            zone, replicas, lag, disk, version, last contact
   steadfast node add d:7401 --wait               start it first, on an empty data directory
   steadfast node replace 2 --with d:7401 --wait   node 2 may be dead
-  steadfast node remove 4 --dry-run              what would move, and whether it may
+  steadfast node remove 4 --dry-run              show the plan and its safety check
   steadfast node remove 4 --yes --wait
-  steadfast node drain 2 --yes --wait            before maintenance; undrain takes it back
+  steadfast node drain 2 --yes --wait            before maintenance; undo with undrain
 
-Each change is planned first and refused, with exit code 9, where a shard could lose its majority. On a
-terminal the plan is shown and confirmed; scripts need --yes. What has begun goes on by itself, whatever
-becomes of this command. The same again begins nothing, and with --wait waits for the end of the first; so
-does `steadfast cluster history --wait`.";
+Each change is planned first, and refused with exit code 9 if a shard could lose quorum. A terminal
+shows the plan and asks for confirmation; scripts need --yes. Once started, a change continues even
+if this command exits. Repeating the command starts nothing new; with --wait it waits for the
+original change, as does `steadfast cluster history --wait`.";
 
 /// The commands about who belongs to the cluster.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -52,19 +52,19 @@ pub enum Node {
     /// List the nodes: zone, replicas, lag, disk, version, last contact
     #[command(long_about = LIST_HELP)]
     List(List),
-    /// Take a new node in
+    /// Add a node
     #[command(long_about = ADD_HELP)]
     Add(Add),
-    /// Take a node out, once its replicas are elsewhere
+    /// Move a node's replicas away and remove it
     #[command(long_about = REMOVE_HELP)]
     Remove(Remove),
-    /// Have a new node take the place of another, dead or alive
+    /// Replace a live or dead node with a new one
     #[command(long_about = REPLACE_HELP)]
     Replace(Replace),
-    /// Have a node lead nothing and get no replicas, before maintenance
+    /// Move leadership off a node and give it no new replicas, for maintenance
     #[command(long_about = DRAIN_HELP)]
     Drain(Drain),
-    /// Take a drain back
+    /// Return a drained node to service
     #[command(long_about = UNDRAIN_HELP)]
     Undrain(Undrain),
 }
@@ -86,20 +86,20 @@ impl Node {
 
 /// The long help text.
 const ADD_HELP: &str = "\
-Takes a new node into the cluster, which gives it its share of replicas and leaders.
+Adds a node, and rebalances replicas and leaders onto it.
 
 Examples:
-  steadfast node add d:7401                      shows the plan, and asks
+  steadfast node add d:7401                      show the plan and confirm
   steadfast node add d:7401 --yes --wait
   steadfast node add d:7401 --dry-run -o json
 
-Start it first, with `steadfast start` on an empty data directory, as any node. The address is that of its
---advertise-peer. It gets the next free number.";
+First run `steadfast start` on the node with an empty data directory. Pass its --advertise-peer
+address. It gets the next free ID.";
 
 /// Takes a new node in.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Add {
-    /// Where its peers reach the new node, as in its --advertise-peer
+    /// The new node's peer address, as in its --advertise-peer
     #[arg(value_name = "PEER_HOST:PORT")]
     peer: String,
 
@@ -115,19 +115,20 @@ impl Add {
 
 /// The long help text.
 const DRAIN_HELP: &str = "\
-Has a node lead nothing and get no more replicas, so that it can be stopped and nobody notices.
+Moves leadership off a node and gives it no new replicas, so it can stop without disruption.
 
 Examples:
   steadfast node drain 2 --yes --wait            returns once other nodes lead its shards
   steadfast node undrain 2                       after maintenance
 
-It keeps its replicas and its votes, and serves: drain a node that comes back, remove one that does not.
-It warns where another node cannot be reached: start that one before you stop this one.";
+The node keeps its replicas, votes, and serves requests. Drain a node that will return; remove one
+that will not. If a warning says another node is unreachable, start that node before stopping this
+one.";
 
 /// Has a node lead nothing and get no more replicas.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Drain {
-    /// The node's number
+    /// Node ID
     #[arg(value_name = "ID", value_parser = node_id)]
     node: u32,
 
@@ -143,20 +144,20 @@ impl Drain {
 
 /// The long help text.
 const REMOVE_HELP: &str = "\
-Takes a node out of the cluster, once its replicas are on other nodes.
+Moves a node's replicas to other nodes, then removes it from the cluster.
 
 Examples:
   steadfast node remove 4 --dry-run
   steadfast node remove 4 --yes --wait --reason shrinking
 
-It may be dead. It is refused where the nodes that stay could not hold all replicas: a cluster of three keeps
-three, so replace a node there. A node that has left ends by itself and never comes back under its number; its
-data directory can be deleted then.";
+The node may be dead. Removal is refused if the remaining nodes cannot hold all replicas, so in a
+three-node cluster use replace. A removed node exits and its ID is never reused; you can then delete
+its data directory.";
 
 /// Takes a node out.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Remove {
-    /// The node's number
+    /// Node ID
     #[arg(value_name = "ID", value_parser = node_id)]
     node: u32,
 
@@ -172,23 +173,23 @@ impl Remove {
 
 /// The long help text.
 const REPLACE_HELP: &str = "\
-Has a new node take the place of another: it gets that one's replicas, and then that one goes.
+Moves a node's replicas to a new node, then removes the old one.
 
 Examples:
   steadfast node replace 2 --with d:7401 --wait
-  steadfast node replace 2 --with b:7401 --yes   its disk is lost: a new one at the same address
+  steadfast node replace 2 --with b:7401 --yes   after disk loss, at the same address
 
-Start the new node first, on an empty data directory. The old one may be dead, or run until it has left. The
-new one gets a number of its own: numbers are never used again.";
+Start the new node first, with an empty data directory. The old node may be dead or running. The new
+node gets a new ID: IDs are never reused.";
 
 /// Has a new node take the place of another.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Replace {
-    /// The number of the node that goes
+    /// ID of the node to replace
     #[arg(value_name = "ID", value_parser = node_id)]
     node: u32,
 
-    /// Where its peers reach the new node, as in its --advertise-peer
+    /// The new node's peer address, as in its --advertise-peer
     #[arg(long = "with", value_name = "PEER_HOST:PORT")]
     peer: String,
 
@@ -204,17 +205,17 @@ impl Replace {
 
 /// The long help text.
 const UNDRAIN_HELP: &str = "\
-Takes a drain back: the node leads and gets replicas again.
+Returns a drained node to service: it can lead and receive replicas again.
 
 Examples:
   steadfast node undrain 2
 
-It asks nothing. Leaders return by themselves within seconds, one after another.";
+Needs no confirmation. Leadership moves back within seconds, one shard at a time.";
 
 /// Takes a drain back.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Undrain {
-    /// The node's number
+    /// Node ID
     #[arg(value_name = "ID", value_parser = node_id)]
     node: u32,
 
@@ -230,17 +231,17 @@ impl Undrain {
 
 /// The long help text.
 const LIST_HELP: &str = "\
-Lists the nodes as one of them knows them: zone, replicas, lag, disk, version, last contact.
+Lists the nodes as seen by one node: zone, replicas, lag, disk, version, last contact.
 
 Examples:
   steadfast node list
   steadfast node list -o json
   steadfast node list --endpoint http://127.0.0.1:7302      as node 2 sees them
 
-Whichever endpoint answers first says what it knows by itself, so one node that is up is enough, also
-without a majority. Of the others it has what they last told; nodes do so each second. LEADS and LAG
-are - where nobody who is heard knows them: how many shards a node leads, and most entries that one of
-its replicas lacks. `steadfast cluster status` asks all nodes, and judges.";
+Shows the local view of the first endpoint to respond, so it works without a quorum. Nodes exchange
+status every second. LEADS is the number of shards a node leads, and LAG the largest lag of its
+replicas, in entries; - means unknown. `steadfast cluster status` queries all nodes and assesses
+health.";
 
 /// Lists the nodes.
 #[derive(Clone, Debug, clap::Args)]
@@ -264,7 +265,7 @@ pub struct ChangeOptions {
     #[command(flatten)]
     pub(in crate::command) ask: ConfirmOptions,
 
-    /// Return once it is done, and show how far it is; Ctrl-C leaves it to itself
+    /// Wait for completion and show progress; Ctrl-C only stops waiting
     #[arg(long)]
     pub(in crate::command) wait: bool,
 }
@@ -272,15 +273,15 @@ pub struct ChangeOptions {
 /// How any change is asked for.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ConfirmOptions {
-    /// Show what would be done, and begin nothing
+    /// Show the plan without applying it
     #[arg(long)]
     pub(in crate::command) dry_run: bool,
 
-    /// Begin without asking
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub(in crate::command) yes: bool,
 
-    /// Why, for `steadfast cluster history`
+    /// Reason to record in `steadfast cluster history`
     #[arg(long, value_name = "TEXT")]
     pub(in crate::command) reason: Option<String>,
 }
@@ -459,24 +460,24 @@ fn show(bar: &ProgressBar, operation: &Operation) {
 
 /// The long help text.
 pub(super) const PLACEMENT_HELP: &str = "\
-Stops replicas from moving between nodes, and lets them move again.
+Pauses and resumes replica moves between nodes.
 
 Examples:
   steadfast placement pause --reason backups
   steadfast placement resume
 
-While it is paused, nodes that were added get no replicas and nodes that were removed stay. Leaders still
-change, and everything is served.";
+While paused, added nodes get no replicas and removed nodes do not leave. Leader changes and
+requests are unaffected.";
 
 const PAUSE: &str = "\
-Begins no more moves of replicas; those on their way come to their end.
+Pauses replica moves. Moves in progress still finish.
 
 Examples:
   steadfast placement pause
   steadfast placement pause --reason backups";
 
 const RESUME: &str = "\
-Lets replicas move again.
+Resumes replica moves.
 
 Examples:
   steadfast placement resume";
@@ -484,10 +485,10 @@ Examples:
 /// The commands about where replicas go.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Placement {
-    /// Begin no more moves of replicas
+    /// Pause replica moves
     #[command(long_about = PAUSE)]
     Pause(ConfirmOptions),
-    /// Go on with them
+    /// Resume replica moves
     #[command(long_about = RESUME)]
     Resume(ConfirmOptions),
 }

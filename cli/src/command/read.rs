@@ -27,36 +27,36 @@ Reads a key.
 Examples:
   steadfast get greeting                 the value, byte for byte
   steadfast get cart/42 > cart.json
-  steadfast get cart/42 --meta           its version, and where the answer comes from
+  steadfast get cart/42 --meta           version and response metadata
   steadfast get cart/42 --consistency stale --max-staleness 500ms
-  steadfast get job/42 --wait 30s                   once it is there
-  steadfast get cart/42 --if-changed 7 --wait 30s   once it is another version than 7
+  steadfast get job/42 --wait 30s                   wait until it exists
+  steadfast get cart/42 --if-changed 7 --wait 30s   wait until its version is not 7
   steadfast get cart/42 -o json
 
-Exits with 3 if there is no such key, and with 8 if it was waited for in vain.";
+Exits with 3 if the key does not exist, and 8 if the wait times out.";
 
 /// Reads a key.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Get {
-    /// The key: 1 to 1024 bytes, any bytes
+    /// The key: 1 to 1024 arbitrary bytes
     key: OsString,
 
     #[command(flatten)]
     reading: Reading,
 
-    /// How many mutations of the shard a stale answer must reflect: `applied` of an earlier one
+    /// Minimum shard revision of a stale read: `applied` from an earlier response
     #[arg(long, value_name = "COUNT")]
     min_revision: Option<u64>,
 
-    /// Print the key's version and where the answer comes from, not the value
+    /// Print the key's version and the response metadata instead of the value
     #[arg(long)]
     meta: bool,
 
-    /// Wait until the key has another version than this, or is gone
+    /// Wait until the key's version differs from this one, or the key is gone
     #[arg(long, value_name = "ETAG", value_parser = etag)]
     if_changed: Option<String>,
 
-    /// Wait until the key is there, or for what --if-changed says; at most 30s, which is its default
+    /// Wait this long for the key to exist, or for --if-changed; 30s is the maximum and its default
     #[arg(long, value_name = "DURATION", value_parser = timeout)]
     wait: Option<Duration>,
 }
@@ -64,11 +64,11 @@ pub struct Get {
 /// What a read asks for.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct Reading {
-    /// What the answer promises
+    /// Consistency level
     #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
     consistency: Promise,
 
-    /// How old a stale answer may be, such as 500ms
+    /// Maximum staleness of a stale read, such as 500ms
     #[arg(long, value_name = "DURATION", value_parser = staleness_ms)]
     max_staleness: Option<u64>,
 }
@@ -76,11 +76,11 @@ pub(super) struct Reading {
 /// What a read promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Promise {
-    /// It reflects every write that was acknowledged before the read began
+    /// Reflects every write acknowledged before the read began
     Linearizable,
-    /// The same, on the strength of the leader's lease: as long as clocks run alike
+    /// The same, using the leader's lease; assumes bounded clock drift
     Lease,
-    /// It may miss the latest writes; --meta says how old it is at most
+    /// May miss recent writes; --meta shows the maximum staleness
     Stale,
 }
 
@@ -142,15 +142,15 @@ impl Get {
 
 /// The long help text.
 pub(super) const MGET_HELP: &str = "\
-Reads many keys at once, wherever they are.
+Reads multiple keys from any shards.
 
 Examples:
   steadfast mget cart/42 cart/43
   steadfast mget cart/42 cart/43 -o json
   steadfast mget cart/42 cart/43 --consistency stale
 
-Each key is read by itself: together they are no snapshot. Exits with 3 if one of them is not there,
-and with 6 if one could not be read.";
+Keys are read independently, not as a snapshot. Exits with 3 if any key does not exist, and 6 if any
+could not be read.";
 
 /// Reads many keys.
 #[derive(Clone, Debug, clap::Args)]
@@ -175,28 +175,28 @@ impl Mget {
 
 /// The long help text.
 pub(super) const LIST_HELP: &str = "\
-Lists keys in order, over all shards.
+Lists keys in order, across all shards.
 
 Examples:
   steadfast list                        all keys, up to 1000
-  steadfast list cart/                  those that begin with cart/
+  steadfast list cart/                  keys with the prefix cart/
   steadfast list cart/ --values -o json
   steadfast list --limit 100000 -o raw > keys
 
-Each page of 1000 keys is as of its own moment: a key that is there throughout is listed once.";
+Each page of 1000 keys is read separately. A key that exists throughout is listed exactly once.";
 
 /// Lists keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct List {
-    /// What the keys begin with; without it, all
+    /// Key prefix [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
 
-    /// Most keys to list
+    /// Maximum number of keys
     #[arg(long, value_name = "COUNT", default_value = "1000", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     limit: u32,
 
-    /// List their values, too
+    /// Include values
     #[arg(long)]
     values: bool,
 }
@@ -223,29 +223,29 @@ impl List {
 
 /// The long help text.
 pub(super) const WATCH_HELP: &str = "\
-Prints changes of keys as they happen, until Ctrl-C.
+Streams key changes until Ctrl-C.
 
 Examples:
   steadfast watch cart/                    type, shard, revision and key of each change
-  steadfast watch cart/ -o json            a line of JSON each, with its position
-  steadfast watch cart/ --after POSITION   continue an earlier watch
+  steadfast watch cart/ -o json            JSON lines, with positions
+  steadfast watch cart/ --after POSITION   resume an earlier watch
   steadfast watch job/ --count 1 -o raw    the next key that changes
 
-When its node fails it resumes at another endpoint. Where changes are no longer known it prints a
-gap. Exits with 6 if no endpoint can serve it for a minute.";
+Fails over to another endpoint if the node fails. Prints a gap if changes are no longer available.
+Exits with 6 if no endpoint can serve the watch for a minute.";
 
 /// Watches keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Watch {
-    /// What the keys begin with; without it, all
+    /// Key prefix [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
 
-    /// Begin after this position of an earlier watch, instead of now
+    /// Resume after this position from an earlier watch
     #[arg(long, value_name = "POSITION")]
     after: Option<String>,
 
-    /// Exit after so many events
+    /// Exit after this many events
     #[arg(long, value_name = "COUNT")]
     count: Option<u64>,
 }

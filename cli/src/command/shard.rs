@@ -8,16 +8,16 @@ use crate::output::Output;
 
 /// The long help text.
 pub(super) const HELP: &str = "\
-Looks at single shards, moves their leaders, snapshots them.
+Inspects shards, transfers leadership, and takes snapshots.
 
 Examples:
   steadfast shard list
-  steadfast shard show 1                        each replica by its own word
+  steadfast shard show 1                        the state of each replica
   steadfast shard transfer-leader 1 --to 2
   steadfast shard snapshot 1
 
-Keys are spread over shards by their names. Each shard has replicas on several nodes, one of which
-leads; shard 0 keeps the map of the cluster, and no keys.";
+Keys are hashed to shards. Each shard has replicas on several nodes, one of which is the leader.
+Shard 0 holds the cluster map and no keys.";
 
 /// The commands about single shards.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -28,10 +28,10 @@ pub enum Shard {
     /// Show the replicas of a shard
     #[command(long_about = SHOW_HELP)]
     Show(Show),
-    /// Make a node lead a shard
+    /// Transfer a shard's leadership to a node
     #[command(long_about = TRANSFER_LEADER_HELP)]
     TransferLeader(TransferLeader),
-    /// Snapshot a shard now, so that its log can be freed
+    /// Snapshot a shard now, so that its log can be compacted
     #[command(long_about = SNAPSHOT_HELP)]
     Snapshot(Snapshot),
 }
@@ -74,13 +74,13 @@ fn numbered(text: &str, prefix: char) -> Option<u32> {
 
 /// The long help text.
 const LIST_HELP: &str = "\
-Lists the shards: who leads each, who votes, and what it holds.
+Lists the shards with their leader, voters and size.
 
 Examples:
   steadfast shard list
   steadfast shard list -o json
 
-Asks every node for what it knows by itself: it works while nodes are down and without a majority.";
+Queries each node's local view, so it works with nodes down and without a quorum.";
 
 /// Lists the shards.
 #[derive(Clone, Debug, clap::Args)]
@@ -95,18 +95,18 @@ impl List {
 
 /// The long help text.
 const SHOW_HELP: &str = "\
-Shows the replicas of a shard, each by its own word.
+Shows the replicas of a shard, as reported by each node.
 
 Examples:
   steadfast shard show 1
   steadfast shard show s1 -o json
 
-It works while nodes are down and without a majority. Exits with 3 if there is no such shard.";
+Works with nodes down and without a quorum. Exits with 3 if the shard does not exist.";
 
 /// Shows the replicas of a shard.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Show {
-    /// The shard's number
+    /// Shard ID
     #[arg(value_name = "ID", value_parser = shard_id)]
     shard: u32,
 }
@@ -126,19 +126,18 @@ impl Show {
 
 /// The long help text.
 const SNAPSHOT_HELP: &str = "\
-Snapshots a shard now, so that its log can be freed.
+Snapshots a shard now, so that its log can be compacted.
 
 Examples:
   steadfast shard snapshot 1
   steadfast shard snapshot 1 --endpoint http://127.0.0.1:7302     that node's replica
 
-Nodes snapshot by themselves as their log grows; this is for those who cannot wait. It returns once
-the snapshot is durable.";
+Nodes also snapshot automatically as their log grows. Returns once the snapshot is durable.";
 
 /// Snapshots a shard.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Snapshot {
-    /// The shard's number
+    /// Shard ID
     #[arg(value_name = "ID", value_parser = shard_id)]
     shard: u32,
 }
@@ -152,24 +151,24 @@ impl Snapshot {
 
 /// The long help text.
 const TRANSFER_LEADER_HELP: &str = "\
-Makes a node lead a shard.
+Transfers a shard's leadership to a node.
 
 Examples:
   steadfast shard transfer-leader 1 --to 2
   steadfast shard transfer-leader s1 --to n2
 
-The node must be a voter of the shard, up, and caught up; else nothing changes, and the command exits
-with 9. Its present leader hands over and nothing that was acknowledged is lost. A shard's preferred
-leader may take it back after a while.";
+The node must be a voter of the shard, up, and caught up; otherwise nothing changes and the exit
+code is 9. No acknowledged write is lost. Leadership may later return to the shard's preferred
+leader.";
 
 /// Makes a node lead a shard.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TransferLeader {
-    /// The shard's number
+    /// Shard ID
     #[arg(value_name = "ID", value_parser = shard_id)]
     shard: u32,
 
-    /// The number of the node that shall lead it
+    /// ID of the new leader
     #[arg(long, value_name = "NODE", value_parser = node_id)]
     to: u32,
 }

@@ -58,7 +58,7 @@ pub fn find(name: &str) -> Result<PathBuf, NotFound> {
 /// What was typed behind `steadfast NAME`, and the options of all commands, wherever they stand.
 #[derive(Debug, clap::Parser)]
 pub struct Line<C: clap::Subcommand> {
-    /// Say more on standard error; -vv says all
+    /// Log more to standard error; -vv logs everything
     #[arg(short, long, global = true, display_order = 900, action = ArgAction::Count)]
     verbose: u8,
     /// What every command takes.

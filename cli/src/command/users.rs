@@ -14,7 +14,7 @@ const PASSWORD_FILE_BYTES_MAX: u64 = 8 << 10;
 
 /// The long help text.
 pub(super) const ROLE_HELP: &str = "\
-Says what users may do: on which keys, and by which commands.
+Manages roles, which grant access to keys and commands.
 
 Examples:
   steadfast role set shop --write shop/ --read prices/ --watch prices/
@@ -25,22 +25,22 @@ Examples:
 
 /// The long help text.
 pub(super) const USER_HELP: &str = "\
-Manages the people and programs that log in. Changes hold for open connections, too.
+Manages users. Changes also apply to open connections.
 
 Examples:
-  steadfast user set web --role shop                    it logs in by a token
-  steadfast user set ada --role ops --password-file -   asks for a password
+  steadfast user set web --role shop                    authenticates with a token
+  steadfast user set ada --role ops --password-file -   prompts for a password
   steadfast user set ada --disable
   steadfast user list
   steadfast user delete ada";
 
 /// The long help text.
 pub(super) const TOKEN_HELP: &str = "\
-Makes and revokes tokens. One serves as --token-file, as bearer token, and as password of Redis clients.
+Creates and revokes tokens, for use with --token-file, as a bearer token, or as a Redis password.
 
 Examples:
   steadfast token create web prod --ttl 90d > web.token
-  steadfast token create web prod --ttl 90d --overlap 1h > new.token   the old one ends in an hour
+  steadfast token create web prod --ttl 90d --overlap 1h > new.token   the old one expires in an hour
   steadfast token revoke web prod
   steadfast user list                                                  shows names and expiry";
 
@@ -50,34 +50,34 @@ pub enum Role {
     /// List roles
     #[command(long_about = ROLE_HELP)]
     List,
-    /// Create a role, or replace all that it allows
+    /// Create a role, or replace all its permissions
     #[command(long_about = ROLE_HELP)]
     Set {
-        /// The role
+        /// Role name
         name: String,
-        /// Keys that may be read; '*' is all. Repeat it for more, as the next three
+        /// Key prefix that may be read, or '*' for all. Repeatable, like the next three
         #[arg(long, value_name = "PREFIX")]
         read: Vec<String>,
-        /// Keys that may be written and read
+        /// Key prefix that may be written and read
         #[arg(long, value_name = "PREFIX")]
         write: Vec<String>,
-        /// Keys whose changes may be followed
+        /// Key prefix that may be watched
         #[arg(long, value_name = "PREFIX")]
         watch: Vec<String>,
-        /// Channels that may be published and subscribed to
+        /// Channel prefix that may be published and subscribed to
         #[arg(long = "channel", value_name = "PREFIX")]
         channels: Vec<String>,
-        /// Only these commands, as in @string,del, or all but these, as in -@scripting [default: all]
+        /// Commands to allow, as in @string,del, or to deny, as in -@scripting [default: all]
         #[arg(long, value_name = "RULES", allow_hyphen_values = true)]
         commands: Vec<String>,
-        /// Everything, also users and the cluster
+        /// Allow everything, including user and cluster management
         #[arg(long, conflicts_with_all = ["read", "write", "watch", "channels", "commands"])]
         admin: bool,
     },
-    /// Delete a role that no user has
+    /// Delete an unused role
     #[command(long_about = ROLE_HELP)]
     Delete {
-        /// The role
+        /// Role name
         name: String,
     },
 }
@@ -88,28 +88,28 @@ pub enum User {
     /// List users, with their roles and tokens
     #[command(long_about = USER_HELP)]
     List,
-    /// Create a user, or change what is named
+    /// Create or update a user
     #[command(long_about = USER_HELP)]
     Set {
-        /// The user
+        /// User name
         name: String,
-        /// All its roles, with commas between them; '' for none
+        /// Comma-separated list of all the user's roles; '' for none
         #[arg(long = "role", value_name = "ROLES", value_delimiter = ',')]
         roles: Option<Vec<String>>,
-        /// Take its password from this file; - asks for it, or reads standard input
+        /// Read the password from this file; - prompts, or reads standard input
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
-        /// Lock it out, and keep all that it has
+        /// Disable the user without deleting anything
         #[arg(long, conflicts_with = "enable")]
         disable: bool,
-        /// Let it in again
+        /// Enable the user
         #[arg(long)]
         enable: bool,
     },
-    /// Delete a user, with its tokens
+    /// Delete a user and its tokens
     #[command(long_about = USER_HELP)]
     Delete {
-        /// The user
+        /// User name
         name: String,
     },
 }
@@ -117,26 +117,26 @@ pub enum User {
 /// The commands about tokens.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Token {
-    /// Make a token, and print it this once
+    /// Create a token and print it once
     #[command(long_about = TOKEN_HELP)]
     Create {
-        /// Whom it logs in
+        /// The token's user
         user: String,
-        /// What it is called in lists and in the audit log
+        /// Token name, shown in lists and the audit log
         name: String,
-        /// How long it is valid, such as 90d [default: until it is revoked]
+        /// Lifetime, such as 90d [default: until revoked]
         #[arg(long, value_name = "DURATION")]
         ttl: Option<String>,
-        /// Replace the token of this name, which stays valid for so long
+        /// Rotate the token of this name; the old one stays valid this long
         #[arg(long, value_name = "DURATION")]
         overlap: Option<String>,
     },
-    /// End a token at once
+    /// Revoke a token immediately
     #[command(long_about = TOKEN_HELP)]
     Revoke {
-        /// Whose it is
+        /// The token's user
         user: String,
-        /// What it is called
+        /// Token name
         name: String,
     },
 }

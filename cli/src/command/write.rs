@@ -26,35 +26,35 @@ Examples:
   steadfast put greeting hello
   steadfast put cart/42 @cart.json                  from a file
   steadfast put handle @@alice                      the text @alice
-  steadfast put note -- \"$text\"                     any text as it is
+  steadfast put note -- \"$text\"                     any text, taken literally
   date | steadfast put now -                        from standard input
   steadfast put session/7 alice --ttl 30m
-  steadfast put lock/a me --if-absent               only if there is no such key
+  steadfast put lock/a me --if-absent               only if the key does not exist
   steadfast put cart/42 @cart.json --if-etag 7      only if it is still version 7
 
-Prints the new version, which --if-etag takes. Exits with 4 if the condition did not hold, and with
-7 if nobody knows whether the value was stored: read the key before you put it again.";
+Prints the new version, for use with --if-etag. Exits with 4 if the condition failed, and 7 if the
+outcome is unknown: read the key before retrying.";
 
 /// Stores a value under a key.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Put {
-    /// The key: 1 to 1024 bytes, any bytes
+    /// The key: 1 to 1024 arbitrary bytes
     key: OsString,
 
-    /// The value; @FILE: what a file holds; @@TEXT: a text that begins with @; -: standard input. Alone
-    /// behind `--` it is taken as it is
+    /// The value, @FILE to read a file, @@TEXT for a leading @, or - for standard input. Taken
+    /// literally if it is the only argument after `--`
     #[arg(allow_negative_numbers = true, value_name = "VALUE|-|@FILE")]
     value: OsString,
 
-    /// How long the key lives, such as 500ms, 60s, 30m or 24h; without it, for ever
+    /// TTL, such as 500ms, 60s, 30m or 24h [default: no expiry]
     #[arg(long, value_name = "DURATION", value_parser = ttl)]
     ttl: Option<Duration>,
 
-    /// Store it only if there is no such key
+    /// Store only if the key does not exist
     #[arg(long, conflicts_with = "if_etag")]
     if_absent: bool,
 
-    /// Store it only if the key still has this version
+    /// Store only if the key has this version
     #[arg(long, value_name = "ETAG", value_parser = etag)]
     if_etag: Option<String>,
 }
@@ -145,19 +145,19 @@ Deletes keys.
 
 Examples:
   steadfast del cart/42
-  steadfast del cart/42 cart/43          each by itself
+  steadfast del cart/42 cart/43          not atomic
   steadfast del cart/42 --if-etag 7      only if it is still version 7
 
-Deleting a key that is not there is no error: it exits with 0 and says so.";
+Deleting a missing key is reported, but exits with 0.";
 
 /// Deletes keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Del {
-    /// The keys, each 1 to 1024 bytes, any bytes
+    /// The keys, each 1 to 1024 arbitrary bytes
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<OsString>,
 
-    /// Delete it only if it still has this version
+    /// Delete only if the key has this version
     #[arg(long, value_name = "ETAG", value_parser = etag)]
     if_etag: Option<String>,
 }
@@ -186,29 +186,29 @@ impl Del {
 
 /// The long help text.
 pub(super) const INCR_HELP: &str = "\
-Adds to the number under a key, and prints the sum. A key that is not there counts as 0.
+Increments a counter and prints the new value. A missing key counts as 0.
 
 Examples:
-  steadfast incr visits                               one more
-  steadfast incr stock/42 -3 --min 0                  three fewer, if there are three
-  steadfast incr rate/alice --ttl 60s --max 100       at most 100 in a minute
-  steadfast incr session/7 0 --ttl 30m --renew-ttl    as it is, for another half hour
+  steadfast incr visits                               add 1
+  steadfast incr stock/42 -3 --min 0                  subtract 3, but not below 0
+  steadfast incr rate/alice --ttl 60s --max 100       at most 100 per minute
+  steadfast incr session/7 0 --ttl 30m --renew-ttl    only renew the TTL
 
-The number is stored as decimal text: get and put see it as any value. Exits with 4 if what is there
-is no number or the sum passes a bound, and with 7 if nobody knows whether it was counted: counting
-again might then count twice.";
+Counters are stored as decimal strings, so get and put work on them. Exits with 4 if the value is
+not an integer or the result is out of bounds, and 7 if the outcome is unknown: a retry could then
+increment twice.";
 
 /// Adds to the number under a key.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Incr {
-    /// The key: 1 to 1024 bytes, any bytes
+    /// The key: 1 to 1024 arbitrary bytes
     key: OsString,
 
-    /// What to add
+    /// Amount to add
     #[arg(value_parser = number, allow_negative_numbers = true, default_value = "1")]
     by: i64,
 
-    /// What to add it to if there is no such key
+    /// Initial value if the key does not exist
     #[arg(
         long,
         value_name = "NUMBER",
@@ -218,27 +218,27 @@ pub struct Incr {
     )]
     initial: i64,
 
-    /// Refuse a sum that is less
+    /// Fail if the result is below this
     #[arg(long, value_name = "NUMBER", value_parser = number, allow_negative_numbers = true)]
     min: Option<i64>,
 
-    /// Refuse a sum that is more
+    /// Fail if the result is above this
     #[arg(long, value_name = "NUMBER", value_parser = number, allow_negative_numbers = true)]
     max: Option<i64>,
 
-    /// How long a key that this creates lives, such as 60s; one that is there keeps what it has
+    /// TTL if the key is created, such as 60s; an existing key keeps its TTL
     #[arg(long, value_name = "DURATION", value_parser = ttl)]
     ttl: Option<Duration>,
 
-    /// Let --ttl count anew, also for a key that is there
+    /// Also apply --ttl to an existing key
     #[arg(long, requires = "ttl")]
     renew_ttl: bool,
 
-    /// Count only if there is no such key
+    /// Increment only if the key does not exist
     #[arg(long, conflicts_with = "if_etag")]
     if_absent: bool,
 
-    /// Count only if the key still has this version
+    /// Increment only if the key has this version
     #[arg(long, value_name = "ETAG", value_parser = etag)]
     if_etag: Option<String>,
 }

@@ -5,11 +5,11 @@ use std::io::{self, IsTerminal};
 /// How to print results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people: into a pipe a value byte for byte, on a terminal as text
+    /// Human-readable; values are exact bytes in a pipe, text on a terminal
     Table,
-    /// For programs
+    /// Machine-readable
     Json,
-    /// The bare value, ETag or id, without a line end of ours; values of several keys with NUL between
+    /// The bare value, ETag or ID, with no trailing newline; multiple values are NUL-separated
     Raw,
 }
 

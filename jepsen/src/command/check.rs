@@ -23,17 +23,17 @@ Check the history of a run again.
 Examples:
   steadfast jepsen check ./runs/7
 
-Reads DIR/history.jsonl, checks it as DIR/judge.json says (by the defaults without it), and writes
-DIR/results.json and DIR/report.html, which needs nothing but a browser.
+Checks DIR/history.jsonl with the settings in DIR/judge.json, or the defaults, and writes
+DIR/results.json and a self-contained DIR/report.html.
 
-Exits with 0 if all is proven right, 11 if something is proven wrong, 13 if something could not be
-decided; and by DIR/run.json, as the run did, with 10 if all is right but a node did not serve again,
-and with 1 if all is right but a node panicked or ended by itself.";
+Exits with 0 if the history is valid, 11 on a violation, and 13 if inconclusive. For a valid
+history, exits with 10 if DIR/run.json shows that a node did not recover, and 1 if a node panicked
+or exited unexpectedly.";
 
 /// The arguments.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Check {
-    /// The folder of a run
+    /// The run's directory
     dir: PathBuf,
 }
 
@@ -198,29 +198,29 @@ fn add(text: &mut String, line: &str) {
 
 /// The long help text.
 pub const EXPORT_HELP: &str = "\
-Write the history of a run for other checkers.
+Export the history of a run for other checkers.
 
 Examples:
   steadfast jepsen export ./runs/7              writes ./runs/7/history.edn
 
-As EDN it is Jepsen's: one map a line, the value of an operation on a key as [key value], so that
-Knossos takes it with independent keys. Revisions and counts stay, under names of their own. Of accounts
-there is [account balance transfer version]. The mark of the end is left out: it is no event of anybody's.";
+The EDN format is Jepsen's: one map per line, with values as [key value] for Knossos with
+independent keys. Revisions and counts are kept in separate fields. Accounts are written as [account
+balance transfer version]. The end marker is omitted.";
 
 /// The arguments.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Export {
-    /// In which form
+    /// Output format
     #[arg(long, value_name = "FORM", default_value = "edn")]
     format: Form,
-    /// The folder of a run
+    /// The run's directory
     dir: PathBuf,
 }
 
 /// The forms that there are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Form {
-    /// As Jepsen writes it, to DIR/history.edn
+    /// Jepsen's format, written to DIR/history.edn
     Edn,
 }
 

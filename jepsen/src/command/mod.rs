@@ -17,39 +17,39 @@ pub mod run;
 pub mod test_all;
 
 /// What it does, in a line.
-pub const ABOUT: &str = "Break a cluster and see whether it keeps its promises";
+pub const ABOUT: &str = "Inject faults into a cluster and check its guarantees";
 
 /// The long help text.
 pub const HELP: &str = "\
-Breaks a cluster, and sees whether it keeps its promises.
+Injects faults into a cluster and checks its guarantees.
 
 Examples:
-  steadfast jepsen doctor                       what can be broken on this machine
+  steadfast jepsen doctor                       faults available on this machine
   steadfast jepsen run --workload register --nemesis kill,partition --time 30s --seed 1
-  steadfast jepsen run --endpoint http://db1.example:7301     a cluster that is there; nothing of it is broken
+  steadfast jepsen run --endpoint http://db1.example:7301     an existing cluster, without faults
   steadfast jepsen test-all
 
-A run starts a cluster of its own, drives it with clients, and checks all that they saw.";
+A run starts its own cluster, runs clients against it, and checks their history.";
 
-/// Break clusters, and check what they answered
+/// Inject faults into clusters and check their responses
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Start a cluster, break it, and check what its clients saw
+    /// Start a cluster, inject faults, and check the client history
     #[command(long_about = run::HELP)]
     Run(Box<run::Run>),
-    /// Run workloads under faults, one after another, and sum up
+    /// Run a series of workloads under faults, and summarise
     #[command(long_about = test_all::HELP)]
     TestAll(test_all::TestAll),
-    /// Say which faults can be injected here
+    /// Show which faults can be injected on this machine
     #[command(long_about = doctor::HELP)]
     Doctor(doctor::Doctor),
     /// Check the history of a run again
     #[command(long_about = check::HELP)]
     Check(check::Check),
-    /// Break nodes on purpose, and show what catches them
+    /// Run nodes with deliberate bugs, and show which checks catch them
     #[command(long_about = mutants::HELP)]
     Mutants(mutants::Mutants),
-    /// Write the history of a run for other checkers
+    /// Export the history of a run for other checkers
     #[command(long_about = check::EXPORT_HELP)]
     Export(check::Export),
 }

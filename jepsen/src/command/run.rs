@@ -21,23 +21,23 @@ use crate::workload::{Protocol, Workload};
 
 /// The long help text.
 pub const HELP: &str = "\
-Starts a cluster of real processes, drives it with clients, breaks it as machines break, heals it,
-reads everything back, and checks what the clients saw.
+Starts a cluster of real processes, runs clients against it while injecting faults, heals it, reads
+everything back, and checks the client history.
 
 Examples:
   steadfast jepsen run --workload register --nemesis kill,partition,pause --time 60s --seed 1
   sudo steadfast jepsen run --workload set --nemesis power-cut,power-cut-all
   steadfast jepsen run --protocol redis --workload counter
   steadfast jepsen run --schedule jepsen-runs/register-1-1/schedule.json
-  steadfast jepsen run --endpoint http://db1.example:7301 --time 30s     a cluster that is there, unbroken
-  steadfast jepsen run --endpoint http://db1.example:7301 --token-file ./token     one that wants a token
+  steadfast jepsen run --endpoint http://db1.example:7301 --time 30s     an existing cluster, without faults
+  steadfast jepsen run --endpoint http://db1.example:7301 --token-file ./token     with authentication
 
-All is in one folder: the history, the faults, what the nodes said, the verdict, and report.html to look
-at. Ctrl-C heals everything; so does the next run, if this one is killed.
+One directory holds the history, fault schedule, node logs, verdict and report.html. Ctrl-C undoes
+all faults; if the run is killed, the next run does.
 
-Exits with 0 if all is proven right, 11 if something is proven wrong, 13 if something could not be
-decided, or too little was done or broken to tell, as when a fault that was asked for was skipped;
-with 10 if all is right but a node did not serve again, and with 1 if all is right but a node panicked or ended by itself.";
+Exits with 0 if the history is valid, 11 on a violation, and 13 if inconclusive, including too few
+operations or faults, or a skipped fault. For a valid history, exits with 10 if a node did not
+recover, and 1 if a node panicked or exited unexpectedly.";
 
 /// Environment variables passed on to nodes.
 const NODE_VARIABLES: [&str; 2] = [mutants::ENV, mutants::ELECTION_MS_MAX];
@@ -47,55 +47,54 @@ const FOLDER: &str = "jepsen-runs";
 /// Starts a cluster, breaks it and checks it.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Run {
-    /// What clients do
+    /// Client workload
     #[arg(long, value_name = "NAME", default_value = "register")]
     workload: Workload,
 
-    /// What clients speak: HTTP, or the Redis protocol with `register`, `cas`, `counter` and `set` [default: http;
-    /// redis with `append` and `queue`]
+    /// Client protocol; redis also supports `register`, `cas`, `counter` and `set` [default: http;
+    /// redis for `append` and `queue`]
     #[arg(long, value_name = "NAME")]
     protocol: Option<Protocol>,
 
-    /// What is broken, several with commas; `none`: nothing [default: kill,partition,pause; with
-    /// --endpoint none, where there is transfer alone]
+    /// Comma-separated faults to inject, or `none` [default: kill,partition,pause; none with
+    /// --endpoint, which supports only transfer]
     #[arg(long, value_name = "NAMES", value_parser = nemeses)]
     nemesis: Option<Nemeses>,
 
-    /// How many nodes, 3 to 9; with the nemesis `membership` as many at first, and two more machines
+    /// Number of nodes, 3 to 9; the `membership` nemesis adds two spare machines
     #[arg(long, value_name = "COUNT", default_value = "3", value_parser = clap::value_parser!(u32).range(3..=9))]
     nodes: u32,
 
-    /// How many shards the keys are spread over
+    /// Number of data shards
     #[arg(long, value_name = "COUNT", default_value = "6", value_parser = clap::value_parser!(u32).range(1..=256))]
     shards: u32,
 
-    /// How many clients
+    /// Number of clients
     #[arg(long, value_name = "COUNT", default_value = "15", value_parser = clap::value_parser!(u16).range(1..=1000))]
     concurrency: u16,
 
-    /// How long things break, such as 60s or 10m
+    /// How long to inject faults, such as 60s or 10m
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = time)]
     time: Duration,
 
-    /// What is broken when, and what clients do, is drawn from this number
+    /// Random seed for the faults and the workload
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// Where nodes live [default: netns if `doctor` says that it is available]
+    /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
     env: Option<Kind>,
 
-    /// Follow the faults in this file instead of drawing some. Its seed is taken from it; workload,
-    /// nodes, shards, clients and time are to be given as they were: they are in run.json
+    /// Replay the faults and seed in this file. Pass the original workload, nodes, shards, clients
+    /// and time, which are in run.json
     #[arg(long, value_name = "FILE", conflicts_with = "nemesis")]
     schedule: Option<PathBuf>,
 
-    /// Seconds between two commits of the disks' journals: more lets a power cut take more
+    /// File system journal commit interval in seconds; with a longer one, a power cut loses more
     #[arg(long, value_name = "SECONDS")]
     commit: Option<u32>,
 
-    /// Keep everything in this folder, which must be empty or not there
-    /// [default: one of its own in jepsen-runs]
+    /// Output directory, which must be empty or absent [default: a new one in jepsen-runs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }

@@ -26,20 +26,20 @@ use crate::workload::{Protocol, Workload};
 
 /// The long help text.
 pub const HELP: &str = "\
-Runs workloads under faults, one run after another, and sums up.
+Runs a series of workloads under faults, and summarises the results.
 
 Examples:
   steadfast jepsen test-all
   steadfast jepsen test-all --profile nightly
 
-`ci` has every workload and every fault once and takes less than six minutes on two cores; `nightly` has
-every workload under every fault and takes hours. Each run has a folder of its own, as of `run`; beside
-them are summary.json and junit.xml. A run of which too little was done to tell is done once more,
-with another seed; one that found a violation never is.
+`ci` runs every workload and every fault once, in under six minutes on two cores. `nightly` runs
+every combination and takes hours. Each run has its own directory, next to summary.json and
+junit.xml. A run with too little activity is retried once with another seed; one that found a
+violation never is.
 
-Exits with the gravest that a run exits with: 11 if something is proven wrong, 1 or 10 if a node failed,
-13 if something could not be decided. A fault that this machine cannot do is named in the end; of `ci`
-it fails nothing, of `nightly` it leaves the verdict unknown.";
+Exits with the most severe code of any run: 11 on a violation, 1 or 10 if a node failed, 13 if
+inconclusive. Faults unavailable on this machine are listed at the end; they do not fail `ci`, but
+make `nightly` inconclusive.";
 
 /// Maximum attempts for a run with insufficient coverage.
 const ATTEMPTS_MAX: u32 = 2;
@@ -49,20 +49,19 @@ const CONCURRENCY: usize = 9;
 /// Runs many.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TestAll {
-    /// How much
+    /// Test profile
     #[arg(long, value_name = "NAME", default_value = "ci")]
     profile: Profile,
 
-    /// What everything is drawn from [default: 1 of ci, any of nightly]
+    /// Random seed [default: 1 for ci, random for nightly]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// Where nodes live [default: netns if `doctor` says that it is available]
+    /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
     env: Option<Kind>,
 
-    /// Keep everything in this folder, which must be empty or not there
-    /// [default: one of its own in jepsen-runs]
+    /// Output directory, which must be empty or absent [default: a new one in jepsen-runs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -225,7 +224,7 @@ fn why(findings: &[Finding], outcome: &Outcome) -> String {
 enum Profile {
     /// Every workload and every fault once, within six minutes on two cores
     Ci,
-    /// A cache whose nodes have too little room, within a minute
+    /// Eviction on nodes short of memory, within a minute
     Cache,
     /// Lists and queues, under kills, partitions and pauses
     Lists,

@@ -48,9 +48,9 @@ pub const NEEDED: [Tool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
 /// Where nodes live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
-    /// Namespaces and disks of their own. Takes root.
+    /// Separate network namespaces and disks. Requires root.
     Netns,
-    /// Loopback and folders.
+    /// Loopback and plain directories.
     Local,
 }
 

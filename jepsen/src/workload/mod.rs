@@ -62,19 +62,19 @@ const FINAL_READERS: usize = 8;
 pub enum Workload {
     /// Reads, writes, swaps and deletes of a few keys.
     Register,
-    /// Swaps of few keys by their versions, which many want.
+    /// Contended compare-and-swap on a few keys, by version.
     Cas,
-    /// Keys that are counted up.
+    /// Counter increments.
     Counter,
-    /// Keys that are written for a while.
+    /// Keys with a TTL.
     Ttl,
-    /// Keys that have no room for all of them: nodes evict.
+    /// More keys than fit in memory, so nodes evict.
     Cache,
-    /// Elements that are added, and must stay.
+    /// Added elements, which must never be lost.
     Set,
-    /// Money that is moved between accounts, several keys at once.
+    /// Multi-key transfers between accounts.
     Bank,
-    /// Lists that are appended to and read.
+    /// List appends and reads.
     Append,
     /// Queues with blocking pops.
     Queue,
@@ -86,7 +86,7 @@ pub enum Protocol {
     /// HTTP.
     #[default]
     Http,
-    /// That of Redis, with WATCH, MULTI and EXEC.
+    /// The Redis protocol, with WATCH, MULTI and EXEC.
     Redis,
 }
 

@@ -23,37 +23,37 @@ mod tests;
 
 /// The long help text.
 pub(super) const HELP: &str = "\
-Founds a cluster, or looks at it.
+Bootstraps or inspects a cluster.
 
 Examples:
   steadfast cluster init --node 127.0.0.1:7401 --node 127.0.0.1:7402 --node 127.0.0.1:7403
-  steadfast cluster status                      one line of verdict, then nodes and shards
-  steadfast cluster topology                    who leads what
+  steadfast cluster status                      health summary, nodes and shards
+  steadfast cluster topology                    the leader of each shard
   steadfast cluster wait --for healthy
-  steadfast cluster eviction allkeys-lfu        make room when nodes are full
-  steadfast cluster history                     what operators asked for, and how far it is
+  steadfast cluster eviction allkeys-lfu        evict keys when nodes are full
+  steadfast cluster history                     operations and their progress
 
-All of these work while nodes are down and without a majority: each node speaks for itself.";
+Inspection works with nodes down and without a quorum: each node reports its local view.";
 
 /// The commands about the whole cluster.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Cluster {
-    /// Found a cluster of nodes that run and belong to none yet
+    /// Bootstrap a cluster from running, uninitialised nodes
     #[command(long_about = INIT_HELP)]
     Init(Init),
-    /// Show in one line how the cluster is, then what goes on, its nodes and shards
+    /// Show cluster health, running operations, nodes and shards
     #[command(long_about = STATUS_HELP)]
     Status(Status),
-    /// Draw which node leads and which follows in each shard
+    /// Show the leader and followers of each shard
     #[command(long_about = TOPOLOGY_HELP)]
     Topology(Topology),
-    /// Show what operators asked of the cluster, and how far it is; wait for the end of it
+    /// Show administrative operations and their progress, or wait for them
     #[command(long_about = HISTORY_HELP)]
     History(History),
-    /// Show or change which keys go when a node is full
+    /// Show or set the eviction policy
     #[command(long_about = EVICTION_HELP)]
     Eviction(Eviction),
-    /// Wait until the cluster is healthy, or has all its leaders
+    /// Wait until the cluster is healthy, or every shard has a leader
     #[command(long_about = wait::HELP)]
     Wait(wait::Wait),
 }
@@ -74,22 +74,23 @@ impl Cluster {
 
 /// The long help text.
 const EVICTION_HELP: &str = "\
-Shows which keys go when the data reaches memory_max, or changes that, for the whole cluster and at once.
+Shows or sets the cluster-wide eviction policy, which applies when data reaches memory_max. Changes
+take effect immediately.
 
 Examples:
-  steadfast cluster eviction                    what is in force
-  steadfast cluster eviction s3-fifo            new keys that nobody reads: best for most caches
-  steadfast cluster eviction noeviction         none: writes that grow the data are refused
+  steadfast cluster eviction                    show the current policy
+  steadfast cluster eviction s3-fifo            evict unread new keys first; best for most caches
+  steadfast cluster eviction noeviction         refuse writes that grow the data
 
-Of lfu those go that are used least, of lru those that were not used for longest, of random any, and of ttl the next
-to expire; with volatile, only keys that have a time to live.
+lfu evicts the least frequently used keys, lru the least recently used, random any, and ttl those
+closest to expiry. The volatile policies evict only keys with a TTL.
 
-A node without memory_max has no bound, and removes nothing.";
+A node without memory_max never evicts.";
 
 /// Shows or changes which keys go.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Eviction {
-    /// What to go by from now on
+    /// The policy to set
     #[arg(value_parser = POLICIES)]
     policy: Option<String>,
 }
@@ -107,17 +108,17 @@ impl Eviction {
 
 /// The long help text.
 const HISTORY_HELP: &str = "\
-Shows what operators asked of the cluster, the latest last: who, when and why, and how far it is.
+Shows administrative operations, oldest first, with their origin, time, reason and progress.
 
 Examples:
   steadfast cluster history
-  steadfast cluster history 41                   one of them, by its ID
-  steadfast cluster history 41 --wait            until it ends, as `steadfast node ... --wait` does
-  steadfast cluster history --wait               until nothing goes on
+  steadfast cluster history 41                   one operation, by ID
+  steadfast cluster history 41 --wait            wait for it, like `steadfast node ... --wait`
+  steadfast cluster history --wait               wait for all operations
   steadfast cluster history -o json
 
-The last hundred operations that have ended are remembered, and all that go on. Any node answers for itself,
-also without a majority.";
+Running operations and the last 100 finished ones are kept. Any node can respond, even without a
+quorum.";
 
 /// Shows what operators asked of the cluster.
 #[derive(Clone, Debug, clap::Args)]
@@ -126,7 +127,7 @@ pub struct History {
     #[arg(value_name = "ID")]
     operation: Option<u64>,
 
-    /// Return once it has ended, or all have, and show how far it is; Ctrl-C leaves it to itself
+    /// Wait for the operation, or for all, and show progress; Ctrl-C only stops waiting
     #[arg(long)]
     wait: bool,
 }
@@ -163,35 +164,35 @@ impl History {
 
 /// The long help text.
 const INIT_HELP: &str = "\
-Founds a cluster of nodes that run and belong to none yet.
+Bootstraps a cluster from running, uninitialised nodes.
 
 Examples:
   steadfast cluster init --node 127.0.0.1:7401 --node 127.0.0.1:7402 --node 127.0.0.1:7403
   steadfast cluster init --node a:7401 --node b:7401 --node c:7401 --endpoint http://a:7301
   steadfast cluster init --node a:7401 --node b:7401 --node c:7401 --shards 12
-  steadfast cluster init --node 127.0.0.1:7401        one node, which must not be lost
+  steadfast cluster init --node 127.0.0.1:7401        a single node, without redundancy
 
-Name the peer addresses of all nodes, which must be running; the first becomes node 1, and so on.
-The request goes to one of them, which dials the others. The same command again is harmless: it
-says that the cluster exists, or goes on where an earlier call was cut off. Check the addresses
-first: a node that was claimed under a wrong list takes no other.
+List the peer address of every node; the first becomes node 1, and so on. The request goes to one
+node, which contacts the others. The command is idempotent: it reports that the cluster exists, or
+resumes an interrupted bootstrap. Check the addresses first: a node claimed with a wrong list
+rejects any other.
 
-One node is a cluster, too, for tests and small installations. It keeps the only copy of everything until
-`steadfast node add` has made it three.";
+A single node suits tests and small installations. It holds the only copy of the data until
+`steadfast node add` grows the cluster to three.";
 
 /// Founds a cluster.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Init {
-    /// The peer address of a node, HOST:PORT, as in its --advertise-peer; once for each node
+    /// A node's peer address, HOST:PORT, as in its --advertise-peer; repeat for each node
     #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
     nodes: Vec<String>,
-    /// How many shards hold the keys; fixed from then on
+    /// Number of data shards; cannot be changed later
     #[arg(long, value_name = "COUNT", default_value_t = SHARDS_DEFAULT)]
     shards: u32,
-    /// How many replicas each shard has; an odd number, at most that of the nodes unless there is one
+    /// Replicas per shard: odd, and at most the number of nodes unless there is only one
     #[arg(long, value_name = "COUNT", default_value_t = REPLICAS_DEFAULT)]
     replicas: u32,
-    /// Which keys go when a node is full, as `steadfast cluster eviction` says
+    /// Eviction policy; see `steadfast cluster eviction`
     #[arg(long, value_name = "POLICY", value_parser = POLICIES, hide_possible_values = true)]
     eviction: Option<String>,
 }
@@ -211,15 +212,15 @@ impl Init {
 
 /// The long help text.
 const STATUS_HELP: &str = "\
-Shows in one line how the cluster is; then what goes on, is drained or paused; then its nodes and shards.
+Shows a one-line health summary; then running operations, drains and pauses; then nodes and shards.
 
 Examples:
   steadfast cluster status
   steadfast cluster status -o json
   steadfast cluster status -q > /dev/null || page-someone
 
-Asks every endpoint, and every node that those name, for what it knows by itself: it works while
-nodes are down and without a majority. Exits with 10 unless the cluster is healthy.";
+Queries every endpoint, and every node they list, for its local view, so it works with nodes down
+and without a quorum. Exits with 10 unless the cluster is healthy.";
 
 /// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
 const HANDOVER_MAX: Duration = Duration::from_millis(500);
@@ -250,15 +251,15 @@ impl Status {
 
 /// The long help text.
 const TOPOLOGY_HELP: &str = "\
-Draws which node is what in which shard: a row for each node, a column for each shard.
+Shows each replica's role, with a row per node and a column per shard.
 
 Examples:
   steadfast cluster topology
-  steadfast cluster topology -o json     the same facts as `cluster status -o json`
+  steadfast cluster topology -o json     same as `cluster status -o json`
 
-A leader counts as one only if a majority confirmed it just now. Each node speaks for itself, so it
-works while nodes are down and without a majority; of a node that does not answer only its age is
-known: how long ago its peers heard of it. Exits with 0 if any node of a cluster answered.";
+A leader is shown only if a quorum has just confirmed it. Works with nodes down and without a
+quorum; an unreachable node shows only the time since its last contact with a peer. Exits with 0 if
+any cluster member responded.";
 
 /// Draws who leads and who follows.
 #[derive(Clone, Debug, clap::Args)]
@@ -273,7 +274,7 @@ impl Topology {
 
 /// The long help text.
 pub(super) const VERSION_HELP: &str = "\
-Prints the version of this program, and that of a node if one can be reached.
+Prints the client version, and a node's if one is reachable.
 
 Examples:
   steadfast version

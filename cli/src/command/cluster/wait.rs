@@ -14,16 +14,16 @@ use crate::output::Output;
 
 /// The long help text.
 pub(super) const HELP: &str = "\
-Waits until the cluster is as it should be.
+Waits until the cluster is healthy, or every shard has a leader.
 
 Examples:
   steadfast cluster wait
   steadfast cluster wait --for leader --timeout 2m && ./load-test
 
-leader: every shard has a leader that a majority confirmed just now, so all keys are served.
-healthy: besides, every node is up and ready, so nothing is missing.
+leader: every shard has a leader just confirmed by a quorum, so all keys are available.
+healthy: in addition, every node is up and ready.
 
-Exits with 8 if that is not so in time, and says what is missing.";
+On timeout, prints what is missing and exits with 8.";
 
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ const WAIT_MS_MAX: u64 = 24 * 3_600_000;
 /// Waits until the cluster is as it should be.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Wait {
-    /// What to wait for
+    /// Condition to wait for
     #[arg(long = "for", value_name = "GOAL", default_value = "healthy")]
     goal: Goal,
 
@@ -82,9 +82,9 @@ fn patience(text: &str) -> Result<Duration, String> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
-    /// Every node is up and ready, and every shard is led
+    /// Every node is up and ready, and every shard has a leader
     Healthy,
-    /// Every shard is led
+    /// Every shard has a leader
     Leader,
 }
 

@@ -31,31 +31,31 @@ mod tests;
 
 /// The long help text.
 pub(super) const HELP: &str = "\
-Imports what `steadfast export` wrote, to expire when it would have expired there, or a list of keys and
-values: JSON objects {\"key\": \"a\", \"value\": \"1\"}, or a CSV file with or without the header key,value.
-It also takes the keys of Redis, with their times to live: from an RDB file or from a server that runs.
+Imports the output of `steadfast export`, JSON objects such as {\"key\": \"a\", \"value\": \"1\"},
+or CSV with an optional key,value header. Also imports Redis keys and their TTLs from an RDB file or
+a running server.
 
 Examples:
   steadfast import all.ndjson
   steadfast import keys.csv
-  steadfast import all.ndjson --resume         go on where an import of this file was interrupted
-  steadfast import all.ndjson --if-absent      leave keys that are there as they are
-  steadfast import dump.rdb.gz                 what Redis saved; any file may be packed by gzip
-  steadfast import --from redis://10.0.0.5     what a Redis server has; it is only read
+  steadfast import all.ndjson --resume         resume an interrupted import
+  steadfast import all.ndjson --if-absent      do not overwrite existing keys
+  steadfast import dump.rdb.gz                 a Redis dump; any file may be gzipped
+  steadfast import --from redis://10.0.0.5     from a running Redis server, read-only
   zstdcat all.ndjson.zst | steadfast import -
 
-A key that is there is overwritten, unless --if-absent says otherwise. A key lives until the moment
-at which it would have expired where it came from; one whose moment has passed is not stored.
+Existing keys are overwritten unless --if-absent is given. Keys keep their original expiry time, and
+expired keys are skipped.
 
-Of a Redis server that is written to meanwhile, each key that is there all the time is imported as it was at
-some moment; what is created, changed or deleted on the way may be missed. So stop its writers and import
-again, or point them here first and import the rest with --if-absent. What a cluster does not take is left
-out, counted and named: types of modules, names of more than 1 KiB, values or items of more than 1 MiB, other
-databases than 0. `-o json` has up to 1000 names for each reason.
+If the Redis server takes writes during the import, each key that exists throughout is imported as
+of some moment, and concurrent changes may be missed. Either stop the writers and import again, or
+switch them over first and import the rest with --if-absent. Unsupported data is skipped and
+reported: module types, key names over 1 KiB, values or elements over 1 MiB, and databases other
+than 0. `-o json` lists up to 1000 keys per reason.
 
-Exits with 10 if keys were left out, with 6 if the import stopped and nothing after the line that it names is
-imported (of Redis, a key is one line or more), and with 7 if some of it may be: --resume imports that
-part again, and overwrites what others wrote to these keys meanwhile.";
+Exits with 10 if keys were skipped, 6 if the import stopped and nothing after the reported line was
+imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
+that part, overwriting any later writes to those keys.";
 
 /// Maximum lines of one request.
 const PART_LINES_MAX: u64 = 8_192;
@@ -72,23 +72,23 @@ const BAR_OF_KEYS: &str = "  [{bar:30}] {human_pos}/{human_len} keys  {per_sec} 
 /// Imports keys.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Import {
-    /// The file; -: standard input
+    /// The file to import, or - for standard input
     #[arg(value_name = "FILE|-", required_unless_present = "from")]
     file: Option<OsString>,
 
-    /// Import from this Redis server: redis://HOST:PORT, with USER:PASSWORD@ and /DATABASE if need be, or unix:///PATH
+    /// Import from this Redis server: redis://[USER:PASSWORD@]HOST:PORT[/DATABASE] or unix:///PATH
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "partial"])]
     from: Option<String>,
 
-    /// Go on where an import of this file or server was interrupted
+    /// Resume an interrupted import of this file or server
     #[arg(long)]
     resume: bool,
 
-    /// Leave keys that are there as they are
+    /// Do not overwrite existing keys
     #[arg(long)]
     if_absent: bool,
 
-    /// Import a file that is cut or damaged, too, as far as it can be read
+    /// Import the readable part of a truncated or damaged file
     #[arg(long)]
     partial: bool,
 }
