@@ -35,22 +35,21 @@ const fn script(name: &'static str, words: &'static str, summary: &'static str) 
 }
 
 /// Runs a text.
-pub const EVAL: Operation =
-    script("EVAL", WORDS, "Runs a script: all of it takes effect, or nothing.");
+pub const EVAL: Operation = script("EVAL", WORDS, "Runs a Lua script atomically: all or nothing.");
 /// Runs what is known by its hash.
 pub const EVALSHA: Operation =
-    script("EVALSHA", HASHED_WORDS, "Runs a script that the node has seen, by its SHA-1.");
+    script("EVALSHA", HASHED_WORDS, "Runs a script cached on this node, by its SHA-1.");
 /// Runs a text that only reads.
-pub const EVAL_RO: Operation = script("EVAL_RO", WORDS, "Runs a script that must not write.");
+pub const EVAL_RO: Operation = script("EVAL_RO", WORDS, "Read-only variant of EVAL.");
 /// Runs what is known by its hash and only reads.
 pub const EVALSHA_RO: Operation =
-    script("EVALSHA_RO", HASHED_WORDS, "Runs one that the node has seen and that must not write.");
+    script("EVALSHA_RO", HASHED_WORDS, "Read-only variant of EVALSHA.");
 /// Calls a function. The node that takes the call puts a script in the place of its name.
 pub const FCALL: Operation =
-    script("FCALL", FUNCTION_WORDS, "Calls a function that FUNCTION LOAD has loaded, as a script.");
+    script("FCALL", FUNCTION_WORDS, "Calls a function loaded by FUNCTION LOAD.");
 /// Calls one that only reads.
 pub const FCALL_RO: Operation =
-    script("FCALL_RO", FUNCTION_WORDS, "Calls one that has the flag no-writes.");
+    script("FCALL_RO", FUNCTION_WORDS, "Calls a function with the no-writes flag.");
 
 /// What Redis says of a hash that no script is known by. Clients then send the text.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";

@@ -60,7 +60,7 @@ pub const BF_ADD: Operation = Operation {
 pub const BF_MADD: Operation = Operation {
     name: "BF.MADD",
     words: "key item [item ...]",
-    summary: "Adds items to a Bloom filter and returns for each whether it is new.",
+    summary: "Adds items to a Bloom filter and returns whether each is new.",
     keys: Keys::FIRST,
     run: Run::Copy(|args| Ok(add_all(args.key()?, Some(Header::DEFAULT), args.values()?))),
 };
@@ -69,7 +69,7 @@ pub const BF_MADD: Operation = Operation {
 pub const BF_INSERT: Operation = Operation {
     name: "BF.INSERT",
     words: "key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
-    summary: "Does what BF.MADD does, and creates a missing filter with these parameters.",
+    summary: "Like BF.MADD, but creates a missing filter with these parameters.",
     keys: Keys::FIRST,
     run: Run::Copy(|args| {
         let key = args.key()?;
@@ -96,7 +96,7 @@ pub const BF_INSERT: Operation = Operation {
 pub const BF_LOAD: Operation = Operation {
     name: "BF.LOAD",
     words: "key item [item ...]",
-    summary: "Rebuilds a Bloom filter from what ITEMS returned of one, in the same order.",
+    summary: "Restores a Bloom filter from the output of ITEMS, in order.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, records) = (args.key()?, args.values()?);

@@ -33,7 +33,7 @@ pub const BF_EXISTS: Operation = Operation {
 pub const BF_MEXISTS: Operation = Operation {
     name: "BF.MEXISTS",
     words: "key item [item ...]",
-    summary: "Returns what BF.EXISTS does, for each item.",
+    summary: "Like BF.EXISTS, for multiple items.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, items) = (args.key()?, args.values()?);
@@ -48,7 +48,7 @@ pub const BF_MEXISTS: Operation = Operation {
 pub const BF_CARD: Operation = Operation {
     name: "BF.CARD",
     words: "key",
-    summary: "Returns how many items were added to a Bloom filter as new.",
+    summary: "Returns the number of unique items added to a Bloom filter.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;

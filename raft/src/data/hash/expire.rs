@@ -14,7 +14,7 @@ use crate::types::{LogTime, Value};
 pub const HEXPIRE: Operation = Operation {
     name: "HEXPIRE",
     words: "key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
-    summary: "Has fields of a hash expire after so many seconds. Returns for each 1, 0 where the condition does not hold, 2 where it is gone at once, -2 where there is none.",
+    summary: "Sets the TTL of hash fields in seconds. Returns per field: 1 if set, 0 if the condition failed, 2 if deleted, -2 if missing.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
@@ -23,7 +23,7 @@ pub const HEXPIRE: Operation = Operation {
 pub const HPEXPIRE: Operation = Operation {
     name: "HPEXPIRE",
     words: "key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
-    summary: "Does the same in milliseconds.",
+    summary: "Like HEXPIRE, in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
 };
@@ -32,7 +32,7 @@ pub const HPEXPIRE: Operation = Operation {
 pub const HEXPIREAT: Operation = Operation {
     name: "HEXPIREAT",
     words: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
-    summary: "Has fields of a hash expire at a time, and returns what HEXPIRE does.",
+    summary: "Like HEXPIRE, with a Unix time in seconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
 };
@@ -41,7 +41,7 @@ pub const HEXPIREAT: Operation = Operation {
 pub const HPEXPIREAT: Operation = Operation {
     name: "HPEXPIREAT",
     words: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
-    summary: "Does the same in milliseconds.",
+    summary: "Like HEXPIREAT, in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
 };
@@ -50,7 +50,7 @@ pub const HPEXPIREAT: Operation = Operation {
 pub const HPERSIST: Operation = Operation {
     name: "HPERSIST",
     words: "key FIELDS numfields field [field ...]",
-    summary: "Has fields of a hash never expire. Returns for each 1, -1 where it would not have, -2 where there is none.",
+    summary: "Removes the TTL of hash fields. Returns per field: 1 if removed, -1 if it had none, -2 if missing.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, fields(args)?);
@@ -73,7 +73,7 @@ pub const HPERSIST: Operation = Operation {
 pub const HTTL: Operation = Operation {
     name: "HTTL",
     words: "key FIELDS numfields field [field ...]",
-    summary: "Returns how many seconds fields of a hash have left: -1 for ever, -2 there is none.",
+    summary: "Returns the TTL of hash fields in seconds: -1 if none, -2 if missing.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
 };
@@ -82,7 +82,7 @@ pub const HTTL: Operation = Operation {
 pub const HPTTL: Operation = Operation {
     name: "HPTTL",
     words: "key FIELDS numfields field [field ...]",
-    summary: "Returns the same in milliseconds.",
+    summary: "Like HTTL, in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, u64::saturating_sub)),
 };
@@ -91,7 +91,7 @@ pub const HPTTL: Operation = Operation {
 pub const HEXPIRETIME: Operation = Operation {
     name: "HEXPIRETIME",
     words: "key FIELDS numfields field [field ...]",
-    summary: "Returns the Unix time in seconds at which fields of a hash expire: -1 never, -2 there is none.",
+    summary: "Returns the expiry of hash fields as a Unix time in seconds: -1 if none, -2 if missing.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, _now| end.div_ceil(1_000))),
 };
@@ -100,7 +100,7 @@ pub const HEXPIRETIME: Operation = Operation {
 pub const HPEXPIRETIME: Operation = Operation {
     name: "HPEXPIRETIME",
     words: "key FIELDS numfields field [field ...]",
-    summary: "Returns the same in milliseconds.",
+    summary: "Like HEXPIRETIME, in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, _now| end)),
 };
@@ -109,7 +109,7 @@ pub const HPEXPIRETIME: Operation = Operation {
 pub const HGETEX: Operation = Operation {
     name: "HGETEX",
     words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] FIELDS numfields field [field ...]",
-    summary: "Returns the values of fields of a hash and sets when these expire.",
+    summary: "Returns the values of hash fields and sets their expiry.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, asked) = (args.key()?, Asked::parse(args, Width::Names)?);
@@ -134,7 +134,7 @@ pub const HGETEX: Operation = Operation {
 pub const HGETDEL: Operation = Operation {
     name: "HGETDEL",
     words: "key FIELDS numfields field [field ...]",
-    summary: "Returns the values of fields of a hash and removes them.",
+    summary: "Returns the values of hash fields and deletes them.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, fields(args)?);
@@ -163,7 +163,7 @@ pub const HGETDEL: Operation = Operation {
 pub const HSETEX: Operation = Operation {
     name: "HSETEX",
     words: "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
-    summary: "Sets fields of a hash and when they expire; with FNX only if none of them is there, with FXX only if all are. Returns whether it did.",
+    summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, asked) = (args.key()?, Asked::parse(args, Width::Pairs)?);

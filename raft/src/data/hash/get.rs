@@ -16,7 +16,7 @@ const INSTEAD: &str = "read it in parts with HSCAN";
 pub const HGET: Operation = Operation {
     name: "HGET",
     words: "key field",
-    summary: "Returns the value of a field of a hash.",
+    summary: "Returns the value of a hash field.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
@@ -31,7 +31,7 @@ pub const HGET: Operation = Operation {
 pub const HMGET: Operation = Operation {
     name: "HMGET",
     words: "key field [field ...]",
-    summary: "Returns the values of several fields of a hash.",
+    summary: "Returns the values of multiple hash fields.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, fields) = (args.key()?, args.values()?);
@@ -50,7 +50,7 @@ pub const HMGET: Operation = Operation {
 pub const HGETALL: Operation = Operation {
     name: "HGETALL",
     words: "key",
-    summary: "Returns all fields of a hash with their values.",
+    summary: "Returns all fields and values of a hash.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -70,7 +70,7 @@ pub const HGETALL: Operation = Operation {
 pub const HKEYS: Operation = Operation {
     name: "HKEYS",
     words: "key",
-    summary: "Returns the names of all fields of a hash.",
+    summary: "Returns all field names of a hash.",
     keys: Keys::FIRST,
     run: Run::Read(|args| all(args, |pair| pair.name)),
 };
@@ -79,7 +79,7 @@ pub const HKEYS: Operation = Operation {
 pub const HVALS: Operation = Operation {
     name: "HVALS",
     words: "key",
-    summary: "Returns the values of all fields of a hash.",
+    summary: "Returns all values of a hash.",
     keys: Keys::FIRST,
     run: Run::Read(|args| all(args, |pair| pair.value)),
 };
@@ -88,7 +88,7 @@ pub const HVALS: Operation = Operation {
 pub const HLEN: Operation = Operation {
     name: "HLEN",
     words: "key",
-    summary: "Returns how many fields a hash has.",
+    summary: "Returns the number of fields in a hash.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -116,7 +116,7 @@ pub const HEXISTS: Operation = Operation {
 pub const HSTRLEN: Operation = Operation {
     name: "HSTRLEN",
     words: "key field",
-    summary: "Returns how many bytes the value of a field has.",
+    summary: "Returns the length of a hash field's value.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
@@ -132,7 +132,7 @@ pub const HSTRLEN: Operation = Operation {
 pub const HRANDFIELD: Operation = Operation {
     name: "HRANDFIELD",
     words: "key [count [WITHVALUES]]",
-    summary: "Returns a field that is chosen at random, or several: with a negative count some of them may come twice.",
+    summary: "Returns random fields of a hash. A negative count allows duplicates.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         scan::random(args, "WITHVALUES", names, |pair| Output::Bytes(pair.value.to_bytes()))
@@ -143,7 +143,7 @@ pub const HRANDFIELD: Operation = Operation {
 pub const HSCAN: Operation = Operation {
     name: "HSCAN",
     words: scan::WORDS,
-    summary: "Returns a part of a hash, and the cursor of the next one: 0 begins, and ends.",
+    summary: "Iterates over a hash. The cursor starts and ends at 0.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         scan::scan(args, names, |pair| Some(Output::Bytes(pair.value.to_bytes())))

@@ -12,7 +12,7 @@ use crate::types::Value;
 pub const HSET: Operation = Operation {
     name: "HSET",
     words: "key field value [field value ...]",
-    summary: "Sets fields of a hash and returns how many of them are new.",
+    summary: "Sets hash fields and returns the number added.",
     keys: Keys::FIRST,
     run: Run::Write(|args| set(args, Output::count)),
 };
@@ -21,7 +21,7 @@ pub const HSET: Operation = Operation {
 pub const HMSET: Operation = Operation {
     name: "HMSET",
     words: "key field value [field value ...]",
-    summary: "Sets fields of a hash.",
+    summary: "Sets hash fields.",
     keys: Keys::FIRST,
     run: Run::Write(|args| set(args, |_new| Output::Done)),
 };
@@ -30,7 +30,7 @@ pub const HMSET: Operation = Operation {
 pub const HSETNX: Operation = Operation {
     name: "HSETNX",
     words: "key field value",
-    summary: "Sets a field of a hash if there is no such field.",
+    summary: "Sets a hash field only if it does not exist.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, value) = (args.key()?, args.value()?, args.value()?);
@@ -49,7 +49,7 @@ pub const HSETNX: Operation = Operation {
 pub const HDEL: Operation = Operation {
     name: "HDEL",
     words: "key field [field ...]",
-    summary: "Removes fields of a hash and returns how many there were.",
+    summary: "Deletes hash fields and returns the number deleted.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, args.values()?);
@@ -67,7 +67,7 @@ pub const HDEL: Operation = Operation {
 pub const HINCRBY: Operation = Operation {
     name: "HINCRBY",
     words: "key field increment",
-    summary: "Adds to the number in a field of a hash.",
+    summary: "Increments a hash field by an integer.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.integer()?);
@@ -94,7 +94,7 @@ pub const HINCRBY: Operation = Operation {
 pub const HINCRBYFLOAT: Operation = Operation {
     name: "HINCRBYFLOAT",
     words: "key field increment",
-    summary: "Adds to the number in a field of a hash; both may have a fraction.",
+    summary: "Increments a hash field by a floating-point number.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.value()?);

@@ -20,7 +20,7 @@ pub fn delete(edit: &mut Edit<'_>, key: &Key, condition: Condition) -> CommandRe
 pub const DELPREFIX: Operation = Operation {
     name: "DELPREFIX",
     words: "prefix count",
-    summary: "Deletes up to so many keys of a shard that begin with a prefix, and says how many and whether there may be more.",
+    summary: "Deletes a limited number of a shard's keys by prefix. Returns the count and whether more may remain.",
     keys: Keys::NONE,
     run: Run::Write(|args| {
         let prefix = args.bytes()?.clone();
@@ -38,7 +38,7 @@ pub const DELPREFIX: Operation = Operation {
 pub const DEL: Operation = Operation {
     name: "DEL",
     words: "key [key ...]",
-    summary: "Deletes keys and returns how many there were.",
+    summary: "Deletes keys and returns the number deleted.",
     keys: Keys::ALL,
     run: Run::Write(|args| {
         let keys = args.keys()?;

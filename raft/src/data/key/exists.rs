@@ -7,7 +7,7 @@ use crate::data::{Keys, Operation, Run};
 pub const EXISTS: Operation = Operation {
     name: "EXISTS",
     words: "key [key ...]",
-    summary: "Returns how many of the keys are there; one that is named twice counts twice.",
+    summary: "Returns how many of the keys exist. A repeated key counts each time.",
     keys: Keys::ALL,
     run: Run::Read(|args| {
         let keys = args.keys()?;
@@ -22,7 +22,7 @@ pub const EXISTS: Operation = Operation {
 pub const DBSIZE: Operation = Operation {
     name: "DBSIZE",
     words: "",
-    summary: "Returns how many keys there are.",
+    summary: "Returns the number of keys.",
     keys: Keys::NONE,
     run: Run::Read(|_args| {
         Ok(Box::new(|view| Ok(Output::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
@@ -36,7 +36,7 @@ pub const TOUCH: Operation = Operation { name: "TOUCH", ..EXISTS };
 pub const RANDOMKEY: Operation = Operation {
     name: "RANDOMKEY",
     words: "number",
-    summary: "Returns some key.",
+    summary: "Returns a random key.",
     keys: Keys::NONE,
     run: Run::Read(|args| {
         let number = args.integer()?.cast_unsigned();
@@ -51,7 +51,7 @@ pub const RANDOMKEY: Operation = Operation {
 pub const TYPE: Operation = Operation {
     name: "TYPE",
     words: "key",
-    summary: "Returns the type of what is stored under a key: string, hash, list, set, zset, stream, MBbloom-- for a Bloom filter, or none.",
+    summary: "Returns a key's type: string, hash, list, set, zset, stream, MBbloom-- (Bloom filter) or none.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;

@@ -10,7 +10,7 @@ use crate::types::{Key, LogTime};
 pub const EXPIRE: Operation = Operation {
     name: "EXPIRE",
     words: "key seconds [NX|XX|GT|LT]",
-    summary: "Has a key expire after so many seconds.",
+    summary: "Sets a key's TTL in seconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
@@ -19,7 +19,7 @@ pub const EXPIRE: Operation = Operation {
 pub const PEXPIRE: Operation = Operation {
     name: "PEXPIRE",
     words: "key milliseconds [NX|XX|GT|LT]",
-    summary: "Has a key expire after so many milliseconds.",
+    summary: "Sets a key's TTL in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
 };
@@ -28,7 +28,7 @@ pub const PEXPIRE: Operation = Operation {
 pub const EXPIREAT: Operation = Operation {
     name: "EXPIREAT",
     words: "key unix-time-seconds [NX|XX|GT|LT]",
-    summary: "Has a key expire at a time.",
+    summary: "Sets a key's expiry as a Unix time.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
 };
@@ -37,7 +37,7 @@ pub const EXPIREAT: Operation = Operation {
 pub const PEXPIREAT: Operation = Operation {
     name: "PEXPIREAT",
     words: "key unix-time-milliseconds [NX|XX|GT|LT]",
-    summary: "Has a key expire at a time, in milliseconds.",
+    summary: "Like EXPIREAT, in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
 };

@@ -11,7 +11,7 @@ use crate::data::{Keys, Operation, Run, number};
 pub const ITEMS: Operation = Operation {
     name: "ITEMS",
     words: "key place count",
-    summary: "Returns the type and the revision of a collection, the place to go on from, and some of its items; of a hash with fields that expire also when each does. 0 is the first place, and says that there are no more.",
+    summary: "Iterates over a collection. Returns its type, revision, next cursor, a page of elements, and any hash field expiries. The cursor starts and ends at 0.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, place, count) = (args.key()?, args.integer()?, args.integer()?);

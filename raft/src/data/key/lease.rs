@@ -15,7 +15,7 @@ use crate::types::TtlMs;
 pub const MISSLEASE: Operation = Operation {
     name: "MISSLEASE",
     words: "key milliseconds",
-    summary: "Lets one of those who miss a key store it: returns the version to store it by, or below 0 for how long another may. Nil: the key is there.",
+    summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

@@ -20,7 +20,7 @@ const NUMBERS_MAX: usize = 512;
 pub const OBJECT: Operation = Operation {
     name: "OBJECT",
     words: "ENCODING|REFCOUNT key",
-    summary: "Returns how Redis would keep a value: as int, embstr or raw, listpack, hashtable and so on.",
+    summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
     keys: Keys::SECOND,
     run: Run::Read(|args| {
         let what = args.option().ok_or_else(|| args.wrong_number())?;
@@ -46,7 +46,7 @@ pub const OBJECT: Operation = Operation {
 pub const MEMORY: Operation = Operation {
     name: "MEMORY",
     words: "USAGE key [SAMPLES count]",
-    summary: "Returns the bytes that a key and its value count for.",
+    summary: "Returns the memory usage of a key in bytes.",
     keys: Keys::SECOND,
     run: Run::Read(|args| {
         let what = args.option().ok_or_else(|| args.wrong_number())?;

@@ -8,7 +8,7 @@ use crate::data::{Keys, Operation, Run};
 pub const PERSIST: Operation = Operation {
     name: "PERSIST",
     words: "key",
-    summary: "Takes a key's time to live away.",
+    summary: "Removes a key's TTL.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

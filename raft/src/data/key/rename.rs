@@ -10,7 +10,7 @@ use crate::types::Key;
 pub const RENAME: Operation = Operation {
     name: "RENAME",
     words: "key newkey",
-    summary: "Moves what is under a key to another, over what is there.",
+    summary: "Renames a key, overwriting the destination.",
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let (from, to) = (args.key()?, args.key()?);
@@ -22,7 +22,7 @@ pub const RENAME: Operation = Operation {
 pub const RENAMENX: Operation = Operation {
     name: "RENAMENX",
     words: "key newkey",
-    summary: "Moves what is under a key to another, if nothing is there.",
+    summary: "Renames a key only if the destination does not exist.",
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let (from, to) = (args.key()?, args.key()?);
@@ -34,7 +34,7 @@ pub const RENAMENX: Operation = Operation {
 pub const COPY: Operation = Operation {
     name: "COPY",
     words: "source destination [DB 0] [REPLACE]",
-    summary: "Copies what is under a key to another, which must be free without REPLACE.",
+    summary: "Copies a key. Overwrites the destination only with REPLACE.",
     keys: Keys::TWO,
     run: Run::Copy(|args| {
         let (from, to) = (args.key()?, args.key()?);

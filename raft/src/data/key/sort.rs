@@ -25,7 +25,7 @@ use crate::types::{Key, Slot};
 pub const SORT: Operation = Operation {
     name: "SORT",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]",
-    summary: "Returns the items of a list, a set or a sorted set in the order of their numbers, or of what other keys say of them; or stores them as a list and returns how many there are.",
+    summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
     keys: Keys::SORTED,
     run: Run::Copy(|args| {
         let mut sort = Sort::parse(args, true)?;
@@ -49,7 +49,7 @@ pub const SORT: Operation = Operation {
 pub const SORT_RO: Operation = Operation {
     name: "SORT_RO",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
-    summary: "Does the same, and stores nothing.",
+    summary: "Read-only variant of SORT.",
     keys: Keys::SORTED,
     run: Run::Read(|args| {
         let sort = Sort::parse(args, false)?;

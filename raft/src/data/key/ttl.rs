@@ -14,7 +14,7 @@ const FOR_EVER: i64 = -1;
 pub const TTL: Operation = Operation {
     name: "TTL",
     words: "key",
-    summary: "Returns how many seconds a key has left: -1 for ever, -2 there is none.",
+    summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, now| rounded(deadline - now))),
 };
@@ -23,7 +23,7 @@ pub const TTL: Operation = Operation {
 pub const PTTL: Operation = Operation {
     name: "PTTL",
     words: "key",
-    summary: "Returns how many milliseconds a key has left: -1 for ever, -2 there is none.",
+    summary: "Like TTL, in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, now| deadline - now)),
 };
@@ -32,7 +32,7 @@ pub const PTTL: Operation = Operation {
 pub const EXPIRETIME: Operation = Operation {
     name: "EXPIRETIME",
     words: "key",
-    summary: "Returns the Unix time in seconds at which a key expires: -1 never, -2 there is none.",
+    summary: "Returns a key's expiry as a Unix time in seconds: -1 if none, -2 if missing.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, _now| rounded(deadline))),
 };
@@ -41,7 +41,7 @@ pub const EXPIRETIME: Operation = Operation {
 pub const PEXPIRETIME: Operation = Operation {
     name: "PEXPIRETIME",
     words: "key",
-    summary: "Returns the same in milliseconds.",
+    summary: "Like EXPIRETIME, in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, _now| deadline)),
 };

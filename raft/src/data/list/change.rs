@@ -9,7 +9,7 @@ use crate::data::{Keys, Operation, Run};
 pub const LSET: Operation = Operation {
     name: "LSET",
     words: "key index item",
-    summary: "Replaces an item of a list by its number, from 0; -1 is the last.",
+    summary: "Sets a list element by index; -1 is the last.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, at, item) = (args.key()?, args.integer()?, args.value()?);
@@ -30,7 +30,7 @@ pub const LSET: Operation = Operation {
 pub const LINSERT: Operation = Operation {
     name: "LINSERT",
     words: "key BEFORE|AFTER pivot item",
-    summary: "Puts an item before or behind the first that is like another, and returns the length of the list: -1 if there is none.",
+    summary: "Inserts an element before or after a pivot. Returns the list's length, or -1 if the pivot is missing.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -65,7 +65,7 @@ pub const LINSERT: Operation = Operation {
 pub const LREM: Operation = Operation {
     name: "LREM",
     words: "key count item",
-    summary: "Removes the first items of a list that are like one, the last with a negative count, all with 0, and returns how many there were.",
+    summary: "Removes up to count matching elements from a list: from the tail if negative, all if 0. Returns the number removed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, count, item) = (args.key()?, args.integer()?, args.value()?);
@@ -97,7 +97,7 @@ pub const LREM: Operation = Operation {
 pub const LTRIM: Operation = Operation {
     name: "LTRIM",
     words: "key start stop",
-    summary: "Removes all items of a list but those from one number to another, both included; -1 is the last.",
+    summary: "Trims a list to an inclusive index range; -1 is the last.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, first, last) = (args.key()?, args.integer()?, args.integer()?);

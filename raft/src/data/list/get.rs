@@ -9,7 +9,7 @@ use crate::data::{Failure, Keys, Operation, Run};
 pub const LLEN: Operation = Operation {
     name: "LLEN",
     words: "key",
-    summary: "Returns how many items a list has.",
+    summary: "Returns the length of a list.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -23,7 +23,7 @@ pub const LLEN: Operation = Operation {
 pub const LINDEX: Operation = Operation {
     name: "LINDEX",
     words: "key index",
-    summary: "Returns an item of a list by its number, from 0; -1 is the last.",
+    summary: "Returns a list element by index; -1 is the last.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, at) = (args.key()?, args.integer()?);
@@ -39,7 +39,7 @@ pub const LINDEX: Operation = Operation {
 pub const LRANGE: Operation = Operation {
     name: "LRANGE",
     words: "key start stop",
-    summary: "Returns the items of a list from one number to another, both included; -1 is the last.",
+    summary: "Returns the list elements in an inclusive index range; -1 is the last.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, first, last) = (args.key()?, args.integer()?, args.integer()?);
@@ -58,7 +58,7 @@ pub const LRANGE: Operation = Operation {
 pub const LPOS: Operation = Operation {
     name: "LPOS",
     words: "key item [RANK rank] [COUNT count] [MAXLEN length]",
-    summary: "Returns the number of an item in a list, or those of several that are alike.",
+    summary: "Returns the indexes of matching list elements.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, wanted) = (args.key()?, args.value()?);

@@ -13,7 +13,7 @@ use crate::types::Key;
 pub const LPOP: Operation = Operation {
     name: "LPOP",
     words: "key [count]",
-    summary: "Removes the first item of a list, or several, and returns it.",
+    summary: "Removes and returns the first elements of a list.",
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Left)),
 };
@@ -22,7 +22,7 @@ pub const LPOP: Operation = Operation {
 pub const RPOP: Operation = Operation {
     name: "RPOP",
     words: "key [count]",
-    summary: "Removes the last item of a list, or several, and returns it.",
+    summary: "Removes and returns the last elements of a list.",
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Right)),
 };
@@ -31,7 +31,7 @@ pub const RPOP: Operation = Operation {
 pub const LMPOP: Operation = Operation {
     name: "LMPOP",
     words: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
-    summary: "Removes an item, or several, of the first of several lists that has any, and returns them behind its key.",
+    summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
     keys: Keys::COUNTED,
     run: Run::Write(pop_several),
 };
@@ -40,7 +40,7 @@ pub const LMPOP: Operation = Operation {
 pub const BLPOP: Operation = Operation {
     name: "BLPOP",
     words: "key [key ...] timeout",
-    summary: "Removes the first item of the first of several lists that has any, and returns it behind its key. Waits for one, so many seconds at most; 0 is for ever.",
+    summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Left)),
 };
@@ -49,7 +49,7 @@ pub const BLPOP: Operation = Operation {
 pub const BRPOP: Operation = Operation {
     name: "BRPOP",
     words: "key [key ...] timeout",
-    summary: "Does the same with the last item.",
+    summary: "Like BLPOP, from the tail.",
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Right)),
 };
@@ -58,7 +58,7 @@ pub const BRPOP: Operation = Operation {
 pub const BLMPOP: Operation = Operation {
     name: "BLMPOP",
     words: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
-    summary: "Does what LMPOP does, and waits for an item.",
+    summary: "Blocking variant of LMPOP.",
     keys: Keys::COUNTED_BY_SECOND,
     run: Run::Write(|args| {
         let timeout = args.bytes()?;
@@ -72,7 +72,7 @@ pub const BLMPOP: Operation = Operation {
 pub const LMOVE: Operation = Operation {
     name: "LMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT",
-    summary: "Moves an item from one end of a list to an end of another, and returns it.",
+    summary: "Pops an element from one list, pushes it to another, and returns it.",
     keys: Keys::TWO,
     run: Run::Write(move_between),
 };
@@ -81,7 +81,7 @@ pub const LMOVE: Operation = Operation {
 pub const BLMOVE: Operation = Operation {
     name: "BLMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
-    summary: "Does what LMOVE does, and waits for an item.",
+    summary: "Blocking variant of LMOVE.",
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_between(args)?;
@@ -94,7 +94,7 @@ pub const BLMOVE: Operation = Operation {
 pub const RPOPLPUSH: Operation = Operation {
     name: "RPOPLPUSH",
     words: "source destination",
-    summary: "Moves the last item of a list to the front of another, and returns it.",
+    summary: "Moves the tail of one list to the head of another, and returns it.",
     keys: Keys::TWO,
     run: Run::Write(move_to_front),
 };
@@ -103,7 +103,7 @@ pub const RPOPLPUSH: Operation = Operation {
 pub const BRPOPLPUSH: Operation = Operation {
     name: "BRPOPLPUSH",
     words: "source destination timeout",
-    summary: "Does what RPOPLPUSH does, and waits for an item.",
+    summary: "Blocking variant of RPOPLPUSH.",
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_to_front(args)?;

@@ -9,7 +9,7 @@ use crate::data::{Failure, Keys, Operation, Run, Write};
 pub const LPUSH: Operation = Operation {
     name: "LPUSH",
     words: "key item [item ...]",
-    summary: "Puts items to the front of a list, one after another, and returns its length.",
+    summary: "Prepends elements to a list and returns its length.",
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Left, true)),
 };
@@ -18,7 +18,7 @@ pub const LPUSH: Operation = Operation {
 pub const RPUSH: Operation = Operation {
     name: "RPUSH",
     words: "key item [item ...]",
-    summary: "Appends items to a list and returns its length.",
+    summary: "Appends elements to a list and returns its length.",
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Right, true)),
 };
@@ -27,7 +27,7 @@ pub const RPUSH: Operation = Operation {
 pub const LPUSHX: Operation = Operation {
     name: "LPUSHX",
     words: "key item [item ...]",
-    summary: "Puts items to the front of a list if there is one, and returns its length.",
+    summary: "Like LPUSH, but only if the list exists.",
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Left, false)),
 };
@@ -36,7 +36,7 @@ pub const LPUSHX: Operation = Operation {
 pub const RPUSHX: Operation = Operation {
     name: "RPUSHX",
     words: "key item [item ...]",
-    summary: "Appends items to a list if there is one, and returns its length.",
+    summary: "Like RPUSH, but only if the list exists.",
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Right, false)),
 };

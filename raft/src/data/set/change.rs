@@ -9,7 +9,7 @@ use crate::data::{Failure, Keys, Operation, Run};
 pub const SADD: Operation = Operation {
     name: "SADD",
     words: "key member [member ...]",
-    summary: "Adds members to a set and returns how many of them are new.",
+    summary: "Adds members to a set and returns the number added.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -26,7 +26,7 @@ pub const SADD: Operation = Operation {
 pub const SREM: Operation = Operation {
     name: "SREM",
     words: "key member [member ...]",
-    summary: "Removes members from a set and returns how many there were.",
+    summary: "Removes members from a set and returns the number removed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -65,7 +65,7 @@ pub const SMOVE: Operation = Operation {
 pub const SPOP: Operation = Operation {
     name: "SPOP",
     words: "key [count]",
-    summary: "Removes a member of a set that is chosen at random, or several, and returns it.",
+    summary: "Removes and returns random members of a set.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, count) = (args.key()?, args.count()?);

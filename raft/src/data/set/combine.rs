@@ -14,7 +14,7 @@ use crate::types::Key;
 pub const SUNION: Operation = Operation {
     name: "SUNION",
     words: "key [key ...]",
-    summary: "Returns the members that any of several sets has.",
+    summary: "Returns the union of sets.",
     keys: Keys::ALL,
     run: Run::Read(|args| read(args, union)),
 };
@@ -23,7 +23,7 @@ pub const SUNION: Operation = Operation {
 pub const SINTER: Operation = Operation {
     name: "SINTER",
     words: "key [key ...]",
-    summary: "Returns the members that all of several sets have.",
+    summary: "Returns the intersection of sets.",
     keys: Keys::ALL,
     run: Run::Read(|args| read(args, common)),
 };
@@ -32,7 +32,7 @@ pub const SINTER: Operation = Operation {
 pub const SDIFF: Operation = Operation {
     name: "SDIFF",
     words: "key [key ...]",
-    summary: "Returns the members that the first of several sets has, and no other.",
+    summary: "Returns the difference between the first set and the others.",
     keys: Keys::ALL,
     run: Run::Read(|args| read(args, difference)),
 };
@@ -41,7 +41,7 @@ pub const SDIFF: Operation = Operation {
 pub const SUNIONSTORE: Operation = Operation {
     name: "SUNIONSTORE",
     words: "destination key [key ...]",
-    summary: "Stores the members that any of several sets has, and returns how many there are.",
+    summary: "Stores the union of sets and returns its size.",
     keys: Keys::ALL,
     run: Run::Copy(|args| store(args, union)),
 };
@@ -50,7 +50,7 @@ pub const SUNIONSTORE: Operation = Operation {
 pub const SINTERSTORE: Operation = Operation {
     name: "SINTERSTORE",
     words: "destination key [key ...]",
-    summary: "Stores the members that all of several sets have, and returns how many there are.",
+    summary: "Stores the intersection of sets and returns its size.",
     keys: Keys::ALL,
     run: Run::Copy(|args| store(args, common)),
 };
@@ -59,7 +59,7 @@ pub const SINTERSTORE: Operation = Operation {
 pub const SDIFFSTORE: Operation = Operation {
     name: "SDIFFSTORE",
     words: "destination key [key ...]",
-    summary: "Stores the members that the first of several sets has, and no other, and returns how many there are.",
+    summary: "Stores the difference of sets and returns its size.",
     keys: Keys::ALL,
     run: Run::Copy(|args| store(args, difference)),
 };
@@ -68,7 +68,7 @@ pub const SDIFFSTORE: Operation = Operation {
 pub const SINTERCARD: Operation = Operation {
     name: "SINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
-    summary: "Returns how many members all of several sets have, up to a limit.",
+    summary: "Returns the size of the intersection of sets, up to a limit.",
     keys: Keys::COUNTED,
     run: Run::Read(|args| {
         let (keys, limit) = keys_and_limit(args)?;

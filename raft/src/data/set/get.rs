@@ -24,7 +24,7 @@ pub const SISMEMBER: Operation = Operation {
 pub const SMISMEMBER: Operation = Operation {
     name: "SMISMEMBER",
     words: "key member [member ...]",
-    summary: "Returns of several members whether a set has them.",
+    summary: "Like SISMEMBER, for multiple members.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -43,7 +43,7 @@ pub const SMISMEMBER: Operation = Operation {
 pub const SCARD: Operation = Operation {
     name: "SCARD",
     words: "key",
-    summary: "Returns how many members a set has.",
+    summary: "Returns the number of members in a set.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -75,7 +75,7 @@ pub const SMEMBERS: Operation = Operation {
 pub const SRANDMEMBER: Operation = Operation {
     name: "SRANDMEMBER",
     words: "key [count]",
-    summary: "Returns a member of a set that is chosen at random, or several: with a negative count some of them may come twice.",
+    summary: "Returns random members of a set. A negative count allows duplicates.",
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::random(args, "", Set::names, |_pair| Output::Nil)),
 };
@@ -84,7 +84,7 @@ pub const SRANDMEMBER: Operation = Operation {
 pub const SSCAN: Operation = Operation {
     name: "SSCAN",
     words: scan::WORDS,
-    summary: "Returns a part of a set, and the cursor of the next one: 0 begins, and ends.",
+    summary: "Iterates over a set. The cursor starts and ends at 0.",
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::scan(args, Set::names, |_pair| None)),
 };

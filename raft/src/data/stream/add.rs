@@ -13,7 +13,7 @@ use crate::limits;
 pub const XADD: Operation = Operation {
     name: "XADD",
     words: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
-    summary: "Adds an entry to a stream and returns its id: with * one of the current time.",
+    summary: "Appends an entry to a stream and returns its ID; * generates one.",
     keys: Keys::FIRST,
     run: Run::Write(add),
 };
@@ -22,7 +22,7 @@ pub const XADD: Operation = Operation {
 pub const XTRIM: Operation = Operation {
     name: "XTRIM",
     words: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
-    summary: "Removes the oldest entries of a stream, until it is no longer than asked or has none with a lower id, and returns how many. With ~ some may stay.",
+    summary: "Trims a stream to a maximum length or minimum ID, approximately with ~. Returns the number of entries removed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -49,7 +49,7 @@ pub const XTRIM: Operation = Operation {
 pub const XDEL: Operation = Operation {
     name: "XDEL",
     words: "key id [id ...]",
-    summary: "Removes entries from a stream and returns how many there were.",
+    summary: "Deletes stream entries and returns the number deleted.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, ids) = (args.key()?, ids(args)?);
@@ -66,7 +66,7 @@ pub const XDEL: Operation = Operation {
 pub const XSETID: Operation = Operation {
     name: "XSETID",
     words: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
-    summary: "Sets the last id of a stream: those of new entries are greater.",
+    summary: "Sets a stream's last ID. New entries get greater IDs.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, last) = (args.key()?, Id::parse(args.bytes()?, 0)?);

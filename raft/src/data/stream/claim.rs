@@ -17,7 +17,7 @@ use crate::types::{Key, LogTime};
 pub const XACK: Operation = Operation {
     name: "XACK",
     words: "key group id [id ...]",
-    summary: "Notes that a group is done with entries, and returns how many of them were taken.",
+    summary: "Acknowledges a group's pending entries and returns their number.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, group, ids) = (args.key()?, name(args)?, ids(args)?);
@@ -35,7 +35,7 @@ pub const XACK: Operation = Operation {
 pub const XPENDING: Operation = Operation {
     name: "XPENDING",
     words: "key group [[IDLE min-idle-time] start end count [consumer]]",
-    summary: "Returns how many entries a group has taken and not acknowledged, the first and the last, and how many each consumer has; or a range of them: id, consumer, milliseconds since it took it, and how often it was given to one.",
+    summary: "Returns a summary of a group's pending entries, or a range of them with ID, consumer, idle milliseconds and delivery count.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);
@@ -53,7 +53,7 @@ pub const XPENDING: Operation = Operation {
 pub const XCLAIM: Operation = Operation {
     name: "XCLAIM",
     words: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
-    summary: "Gives a consumer entries that others took so long ago, and returns them.",
+    summary: "Transfers idle pending entries to a consumer and returns them.",
     keys: Keys::FIRST,
     run: Run::Write(claim),
 };
@@ -62,7 +62,7 @@ pub const XCLAIM: Operation = Operation {
 pub const XAUTOCLAIM: Operation = Operation {
     name: "XAUTOCLAIM",
     words: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
-    summary: "Gives a consumer entries from an id on that others took so long ago, and returns where to go on, the entries, and the ids of those that were deleted meanwhile.",
+    summary: "Like XCLAIM, scanning from an ID. Returns the next cursor, the claimed entries, and the IDs of deleted entries.",
     keys: Keys::FIRST,
     run: Run::Write(claim_next),
 };

@@ -17,7 +17,7 @@ use crate::types::LogTime;
 pub const XINFO: Operation = Operation {
     name: "XINFO",
     words: "STREAM|GROUPS|CONSUMERS key [group] [FULL [COUNT count]]",
-    summary: "Returns what is known of a stream, of its groups, or of the consumers of a group.",
+    summary: "Describes a stream, its groups, or a group's consumers.",
     keys: Keys::SECOND,
     run: Run::Read(|args| {
         let what = args.option().ok_or_else(|| args.wrong_number())?;

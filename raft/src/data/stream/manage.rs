@@ -15,7 +15,7 @@ use crate::types::Key;
 pub const XGROUP: Operation = Operation {
     name: "XGROUP",
     words: "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id|$|consumer] [MKSTREAM] [ENTRIESREAD entries-read]",
-    summary: "Makes a group that reads a stream behind an id, or sets that id; removes it; adds a consumer, or removes one with what it has not acknowledged.",
+    summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",
     keys: Keys::SECOND,
     run: Run::Write(|args| {
         let what = args.option().ok_or_else(|| args.wrong_number())?;

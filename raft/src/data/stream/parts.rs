@@ -16,7 +16,7 @@ use crate::data::{Keys, Operation, Run};
 pub const XLOAD: Operation = Operation {
     name: "XLOAD",
     words: "key item [item ...]",
-    summary: "Adds to a stream what ITEMS returned of one.",
+    summary: "Restores a stream from the output of ITEMS.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, items) = (args.key()?, args.values()?);

@@ -10,7 +10,7 @@ use crate::data::{Failure, Keys, Operation, Read, Run};
 pub const XLEN: Operation = Operation {
     name: "XLEN",
     words: "key",
-    summary: "Returns how many entries a stream has.",
+    summary: "Returns the number of entries in a stream.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -24,7 +24,7 @@ pub const XLEN: Operation = Operation {
 pub const XRANGE: Operation = Operation {
     name: "XRANGE",
     words: "key start end [COUNT count]",
-    summary: "Returns the entries of a stream from one id to another: - and + are the ends of the stream, and a ( before an id excludes it.",
+    summary: "Returns the stream entries in an ID range. - and + are the lowest and highest IDs, and ( excludes an ID.",
     keys: Keys::FIRST,
     run: Run::Read(|args| range(args, false)),
 };
@@ -33,7 +33,7 @@ pub const XRANGE: Operation = Operation {
 pub const XREVRANGE: Operation = Operation {
     name: "XREVRANGE",
     words: "key end start [COUNT count]",
-    summary: "Returns the same from behind.",
+    summary: "Like XRANGE, in reverse order.",
     keys: Keys::FIRST,
     run: Run::Read(|args| range(args, true)),
 };

@@ -22,7 +22,7 @@ use crate::types::{Key, LogTime};
 pub const XREAD: Operation = Operation {
     name: "XREAD",
     words: "[COUNT count] [BLOCK timeout] STREAMS key [key ...] id [id ...]",
-    summary: "Returns entries that come behind those with these ids, of each stream up to count. With $ only new ones: with BLOCK a client waits for them, so many milliseconds at most.",
+    summary: "Returns up to count entries per stream after the given IDs; $ means only new ones. BLOCK waits up to that many milliseconds.",
     keys: Keys::AFTER_STREAMS,
     run: Run::Read(|args| {
         let Asked { count, streams, .. } = Asked::parse(args, false)?;
@@ -46,7 +46,7 @@ pub const XREAD: Operation = Operation {
 pub const XREADGROUP: Operation = Operation {
     name: "XREADGROUP",
     words: "GROUP group consumer [COUNT count] [BLOCK timeout] [NOACK] STREAMS key [key ...] id [id ...]",
-    summary: "Gives a consumer entries that none of its group was given yet: >; or returns those behind an id that it took and has not acknowledged.",
+    summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID.",
     keys: Keys::AFTER_STREAMS,
     run: Run::Write(|args| {
         let asked = Asked::parse(args, true)?;
@@ -73,7 +73,7 @@ pub const XREADGROUP: Operation = Operation {
 pub const XUNREAD: Operation = Operation {
     name: "XUNREAD",
     words: "key group",
-    summary: "Returns how many entries of a stream its group was not given yet.",
+    summary: "Returns the number of entries not yet delivered to a group.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);

@@ -8,7 +8,7 @@ use crate::data::{Keys, Operation, Run};
 pub const APPEND: Operation = Operation {
     name: "APPEND",
     words: "key value",
-    summary: "Appends to a value and returns its length.",
+    summary: "Appends to a string and returns its length.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, more) = (args.key()?, args.value()?);
@@ -26,7 +26,7 @@ pub const APPEND: Operation = Operation {
 pub const SETRANGE: Operation = Operation {
     name: "SETRANGE",
     words: "key offset value",
-    summary: "Writes over a value from a place on and returns its length.",
+    summary: "Overwrites a string from an offset and returns its length.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, offset, part) = (args.key()?, args.integer()?, args.value()?);

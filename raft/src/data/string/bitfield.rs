@@ -11,7 +11,7 @@ use crate::limits;
 pub const BITFIELD: Operation = Operation {
     name: "BITFIELD",
     words: "key [GET encoding offset | [OVERFLOW WRAP|SAT|FAIL] SET encoding offset value | INCRBY encoding offset increment ...]",
-    summary: "Reads, sets and counts up whole numbers of up to 64 bits anywhere in a value.",
+    summary: "Gets, sets and increments integers of up to 64 bits at any offset in a string.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -34,7 +34,7 @@ pub const BITFIELD: Operation = Operation {
 pub const BITFIELD_RO: Operation = Operation {
     name: "BITFIELD_RO",
     words: "key [GET encoding offset [GET encoding offset ...]]",
-    summary: "Reads whole numbers of up to 64 bits anywhere in a value.",
+    summary: "Read-only variant of BITFIELD.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;

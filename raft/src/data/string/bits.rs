@@ -17,7 +17,7 @@ const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 pub const GETBIT: Operation = Operation {
     name: "GETBIT",
     words: "key offset",
-    summary: "Returns a bit of a value.",
+    summary: "Returns the bit at an offset.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, at) = (args.key()?, offset(args)?);
@@ -32,7 +32,7 @@ pub const GETBIT: Operation = Operation {
 pub const SETBIT: Operation = Operation {
     name: "SETBIT",
     words: "key offset bit",
-    summary: "Sets a bit of a value and returns what it was.",
+    summary: "Sets the bit at an offset and returns its old value.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, at) = (args.key()?, offset(args)?);
@@ -56,7 +56,7 @@ pub const SETBIT: Operation = Operation {
 pub const BITCOUNT: Operation = Operation {
     name: "BITCOUNT",
     words: "key [start end [BYTE|BIT]]",
-    summary: "Counts the bits of a value that are set.",
+    summary: "Counts the set bits in a string.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -85,7 +85,7 @@ pub const BITCOUNT: Operation = Operation {
 pub const BITPOS: Operation = Operation {
     name: "BITPOS",
     words: "key bit [start [end [BYTE|BIT]]]",
-    summary: "Finds the first bit of a value that is set, or is not.",
+    summary: "Finds the first set or clear bit in a string.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -112,7 +112,7 @@ pub const BITPOS: Operation = Operation {
 pub const BITOP: Operation = Operation {
     name: "BITOP",
     words: "AND|OR|XOR|NOT destination key [key ...]",
-    summary: "Combines values bit by bit, stores the result and returns its length.",
+    summary: "Stores the result of a bitwise operation and returns its length.",
     keys: Keys::ALL_FROM_SECOND,
     run: Run::Write(|args| {
         let combine: fn(u8, u8) -> u8 = match args.option().as_deref() {

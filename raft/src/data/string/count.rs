@@ -12,7 +12,7 @@ use crate::types::Key;
 pub const INCR: Operation = Operation {
     name: "INCR",
     words: "key",
-    summary: "Adds one to a number.",
+    summary: "Increments an integer by one.",
     keys: Keys::FIRST,
     run: Run::Write(|args| Ok(add(args.key()?, 1))),
 };
@@ -21,7 +21,7 @@ pub const INCR: Operation = Operation {
 pub const DECR: Operation = Operation {
     name: "DECR",
     words: "key",
-    summary: "Takes one away from a number.",
+    summary: "Decrements an integer by one.",
     keys: Keys::FIRST,
     run: Run::Write(|args| Ok(add(args.key()?, -1))),
 };
@@ -30,7 +30,7 @@ pub const DECR: Operation = Operation {
 pub const INCRBY: Operation = Operation {
     name: "INCRBY",
     words: "key increment",
-    summary: "Adds to a number.",
+    summary: "Increments an integer.",
     keys: Keys::FIRST,
     run: Run::Write(|args| Ok(add(args.key()?, args.integer()?))),
 };
@@ -39,7 +39,7 @@ pub const INCRBY: Operation = Operation {
 pub const DECRBY: Operation = Operation {
     name: "DECRBY",
     words: "key decrement",
-    summary: "Takes away from a number.",
+    summary: "Decrements an integer.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.integer()?);
@@ -51,7 +51,7 @@ pub const DECRBY: Operation = Operation {
 pub const INCRBYFLOAT: Operation = Operation {
     name: "INCRBYFLOAT",
     words: "key increment",
-    summary: "Adds to a number that may have a fraction.",
+    summary: "Increments a floating-point number.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.bytes()?.clone());

@@ -28,7 +28,7 @@ pub const GET: Operation = Operation {
 pub const STRLEN: Operation = Operation {
     name: "STRLEN",
     words: "key",
-    summary: "Returns how many bytes a value has.",
+    summary: "Returns the length of a string.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -43,7 +43,7 @@ pub const STRLEN: Operation = Operation {
 pub const GETRANGE: Operation = Operation {
     name: "GETRANGE",
     words: "key start end",
-    summary: "Returns the bytes of a value from one place to another, both included.",
+    summary: "Returns a substring by inclusive byte offsets.",
     keys: Keys::FIRST,
     run: Run::Read(part),
 };
@@ -64,7 +64,7 @@ fn part(args: &mut Args<'_>) -> Result<Read, Failure> {
 pub const MGET: Operation = Operation {
     name: "MGET",
     words: "key [key ...]",
-    summary: "Returns the values of several keys: nil also where there is no string.",
+    summary: "Returns the values of multiple keys; nil if missing or not a string.",
     keys: Keys::ALL,
     run: Run::Read(|args| {
         let keys = args.keys()?;

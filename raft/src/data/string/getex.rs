@@ -9,7 +9,7 @@ use crate::data::{Keys, Operation, Run};
 pub const GETEX: Operation = Operation {
     name: "GETEX",
     words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
-    summary: "Returns a value and sets when its key expires.",
+    summary: "Returns a value and sets its key's expiry.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

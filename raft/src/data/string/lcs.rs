@@ -12,7 +12,7 @@ const PAIRS_MAX: usize = 1 << 22;
 pub const LCS: Operation = Operation {
     name: "LCS",
     words: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
-    summary: "Returns the longest sequence of bytes that two values have in common, with gaps or without.",
+    summary: "Returns the longest common subsequence of two strings.",
     keys: Keys::TWO,
     run: Run::Read(|args| {
         let (a, b) = (args.key()?, args.key()?);

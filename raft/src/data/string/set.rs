@@ -20,7 +20,7 @@ pub const SET: Operation = Operation {
 pub const SETNX: Operation = Operation {
     name: "SETNX",
     words: "key value",
-    summary: "Stores a value if there is no such key.",
+    summary: "Stores a value only if the key does not exist.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.value()?);
@@ -38,7 +38,7 @@ pub const SETNX: Operation = Operation {
 pub const SETEX: Operation = Operation {
     name: "SETEX",
     words: "key seconds value",
-    summary: "Stores a value for so many seconds.",
+    summary: "Stores a value with a TTL in seconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| set_for(args, SECOND)),
 };
@@ -47,7 +47,7 @@ pub const SETEX: Operation = Operation {
 pub const PSETEX: Operation = Operation {
     name: "PSETEX",
     words: "key milliseconds value",
-    summary: "Stores a value for so many milliseconds.",
+    summary: "Stores a value with a TTL in milliseconds.",
     keys: Keys::FIRST,
     run: Run::Write(|args| set_for(args, MILLISECOND)),
 };
@@ -56,7 +56,7 @@ pub const PSETEX: Operation = Operation {
 pub const GETSET: Operation = Operation {
     name: "GETSET",
     words: "key value",
-    summary: "Stores a value and returns the one before it.",
+    summary: "Stores a value and returns the old one.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.value()?);
@@ -72,7 +72,7 @@ pub const GETSET: Operation = Operation {
 pub const MSET: Operation = Operation {
     name: "MSET",
     words: "key value [key value ...]",
-    summary: "Stores the values of several keys at once.",
+    summary: "Atomically sets multiple keys.",
     keys: Keys::PAIRS,
     run: Run::Write(|args| {
         let pairs = pairs(args)?;
@@ -89,7 +89,7 @@ pub const MSET: Operation = Operation {
 pub const MSETNX: Operation = Operation {
     name: "MSETNX",
     words: "key value [key value ...]",
-    summary: "Stores the values of several keys at once, if none of them is there.",
+    summary: "Atomically sets multiple keys, only if none exists.",
     keys: Keys::PAIRS,
     run: Run::Write(|args| {
         let pairs = pairs(args)?;

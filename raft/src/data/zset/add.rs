@@ -11,7 +11,7 @@ use crate::types::{Key, Value};
 pub const ZADD: Operation = Operation {
     name: "ZADD",
     words: "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
-    summary: "Adds members to a sorted set, or changes their scores, and returns how many are new; with CH how many changed.",
+    summary: "Adds members to a sorted set or updates their scores. Returns the number added, or with CH changed.",
     keys: Keys::FIRST,
     run: Run::Write(add),
 };
@@ -20,7 +20,7 @@ pub const ZADD: Operation = Operation {
 pub const ZINCRBY: Operation = Operation {
     name: "ZINCRBY",
     words: "key increment member",
-    summary: "Adds to the score of a member of a sorted set.",
+    summary: "Increments the score of a sorted set member.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, float(args.bytes()?)?);
@@ -39,7 +39,7 @@ pub const ZINCRBY: Operation = Operation {
 pub const ZREM: Operation = Operation {
     name: "ZREM",
     words: "key member [member ...]",
-    summary: "Removes members from a sorted set and returns how many there were.",
+    summary: "Removes members from a sorted set and returns the number removed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);

@@ -19,7 +19,7 @@ use crate::types::Key;
 pub const ZUNION: Operation = Operation {
     name: "ZUNION",
     words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-    summary: "Returns the members that any of several sorted sets has, with the sum of their scores.",
+    summary: "Returns the union of sorted sets, summing scores by default.",
     keys: Keys::COUNTED,
     run: Run::Read(|args| read(args, How::Any)),
 };
@@ -28,7 +28,7 @@ pub const ZUNION: Operation = Operation {
 pub const ZINTER: Operation = Operation {
     name: "ZINTER",
     words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-    summary: "Returns the members that all of several sorted sets have, with the sum of their scores.",
+    summary: "Returns the intersection of sorted sets, summing scores by default.",
     keys: Keys::COUNTED,
     run: Run::Read(|args| read(args, How::All)),
 };
@@ -37,7 +37,7 @@ pub const ZINTER: Operation = Operation {
 pub const ZDIFF: Operation = Operation {
     name: "ZDIFF",
     words: "numkeys key [key ...] [WITHSCORES]",
-    summary: "Returns the members that the first of several sorted sets has, and no other.",
+    summary: "Returns the difference between the first sorted set and the others.",
     keys: Keys::COUNTED,
     run: Run::Read(|args| read(args, How::First)),
 };
@@ -46,7 +46,7 @@ pub const ZDIFF: Operation = Operation {
 pub const ZUNIONSTORE: Operation = Operation {
     name: "ZUNIONSTORE",
     words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
-    summary: "Stores what ZUNION returns, and returns how many members that are.",
+    summary: "Stores the result of ZUNION and returns its size.",
     keys: Keys::FIRST_AND_COUNTED,
     run: Run::Copy(|args| store(args, How::Any)),
 };
@@ -55,7 +55,7 @@ pub const ZUNIONSTORE: Operation = Operation {
 pub const ZINTERSTORE: Operation = Operation {
     name: "ZINTERSTORE",
     words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
-    summary: "Stores what ZINTER returns, and returns how many members that are.",
+    summary: "Stores the result of ZINTER and returns its size.",
     keys: Keys::FIRST_AND_COUNTED,
     run: Run::Copy(|args| store(args, How::All)),
 };
@@ -64,7 +64,7 @@ pub const ZINTERSTORE: Operation = Operation {
 pub const ZDIFFSTORE: Operation = Operation {
     name: "ZDIFFSTORE",
     words: "destination numkeys key [key ...]",
-    summary: "Stores what ZDIFF returns, and returns how many members that are.",
+    summary: "Stores the result of ZDIFF and returns its size.",
     keys: Keys::FIRST_AND_COUNTED,
     run: Run::Copy(|args| store(args, How::First)),
 };
@@ -73,7 +73,7 @@ pub const ZDIFFSTORE: Operation = Operation {
 pub const ZINTERCARD: Operation = Operation {
     name: "ZINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
-    summary: "Returns how many members all of several sorted sets have, up to a limit.",
+    summary: "Returns the size of the intersection of sorted sets, up to a limit.",
     keys: Keys::COUNTED,
     run: Run::Read(|args| {
         let (keys, limit) = keys_and_limit(args)?;

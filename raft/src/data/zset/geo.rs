@@ -31,7 +31,7 @@ use crate::types::{Key, Value};
 pub const GEOADD: Operation = Operation {
     name: "GEOADD",
     words: "key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]",
-    summary: "Adds places to a sorted set, or moves them, and returns how many are new; with CH how many changed.",
+    summary: "Adds or moves members of a geospatial index. Returns the number added, or with CH changed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -65,7 +65,7 @@ pub const GEOADD: Operation = Operation {
 pub const GEOPOS: Operation = Operation {
     name: "GEOPOS",
     words: "key [member ...]",
-    summary: "Returns the longitude and latitude of places.",
+    summary: "Returns the longitude and latitude of members.",
     keys: Keys::FIRST,
     run: Run::Read(|args| each(args, |score| Place::of(score).output())),
 };
@@ -74,7 +74,7 @@ pub const GEOPOS: Operation = Operation {
 pub const GEOHASH: Operation = Operation {
     name: "GEOHASH",
     words: "key [member ...]",
-    summary: "Returns the geohashes of places, as other programs write them.",
+    summary: "Returns the standard geohashes of members.",
     keys: Keys::FIRST,
     run: Run::Read(|args| each(args, |score| Output::Bytes(Place::of(score).geohash().into()))),
 };
@@ -83,7 +83,7 @@ pub const GEOHASH: Operation = Operation {
 pub const GEODIST: Operation = Operation {
     name: "GEODIST",
     words: "key member1 member2 [M|KM|FT|MI]",
-    summary: "Returns how far two places are apart, in metres if no unit is named.",
+    summary: "Returns the distance between two members, in metres by default.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, one, other) = (args.key()?, args.value()?, args.value()?);
@@ -104,7 +104,7 @@ pub const GEODIST: Operation = Operation {
 pub const GEOSEARCH: Operation = Operation {
     name: "GEOSEARCH",
     words: "key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-    summary: "Returns the places within a circle or a rectangle around a point or a member.",
+    summary: "Returns the members within a circle or box around a point or member.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         if args.left() < 6 {
@@ -119,7 +119,7 @@ pub const GEOSEARCH: Operation = Operation {
 pub const GEOSEARCHSTORE: Operation = Operation {
     name: "GEOSEARCHSTORE",
     words: "destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
-    summary: "Stores what GEOSEARCH returns, or how far each place is, and returns how many there are.",
+    summary: "Stores the result of GEOSEARCH, optionally as distances, and returns its size.",
     keys: Keys::TWO,
     // What a sine is to the last bit is for each machine to say.
     run: Run::Ahead(|args| {
@@ -152,19 +152,19 @@ pub const GEOSEARCHSTORE: Operation = Operation {
 pub const GEORADIUS: Operation = radius(
     "GEORADIUS",
     "key longitude latitude radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-    "Does what GEOSEARCH does with FROMLONLAT and BYRADIUS.",
+    "Like GEOSEARCH with FROMLONLAT and BYRADIUS.",
     around_point,
 );
 
 /// The same, by the name that promises not to write.
 pub const GEORADIUS_RO: Operation =
-    radius("GEORADIUS_RO", GEORADIUS.words, "Does what GEORADIUS does.", around_point);
+    radius("GEORADIUS_RO", GEORADIUS.words, "Same as GEORADIUS.", around_point);
 
 /// Finds places around a member.
 pub const GEORADIUSBYMEMBER: Operation = radius(
     "GEORADIUSBYMEMBER",
     "key member radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-    "Does what GEOSEARCH does with FROMMEMBER and BYRADIUS.",
+    "Like GEOSEARCH with FROMMEMBER and BYRADIUS.",
     around_member,
 );
 
@@ -172,7 +172,7 @@ pub const GEORADIUSBYMEMBER: Operation = radius(
 pub const GEORADIUSBYMEMBER_RO: Operation = radius(
     "GEORADIUSBYMEMBER_RO",
     GEORADIUSBYMEMBER.words,
-    "Does what GEORADIUSBYMEMBER does.",
+    "Same as GEORADIUSBYMEMBER.",
     around_member,
 );
 

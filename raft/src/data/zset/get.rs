@@ -10,7 +10,7 @@ use crate::data::{Failure, Keys, Operation, Read, Run, scan};
 pub const ZSCORE: Operation = Operation {
     name: "ZSCORE",
     words: "key member",
-    summary: "Returns the score of a member of a sorted set.",
+    summary: "Returns the score of a sorted set member.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, member) = (args.key()?, args.value()?);
@@ -26,7 +26,7 @@ pub const ZSCORE: Operation = Operation {
 pub const ZMSCORE: Operation = Operation {
     name: "ZMSCORE",
     words: "key member [member ...]",
-    summary: "Returns the scores of several members of a sorted set.",
+    summary: "Returns the scores of multiple sorted set members.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -43,7 +43,7 @@ pub const ZMSCORE: Operation = Operation {
 pub const ZCARD: Operation = Operation {
     name: "ZCARD",
     words: "key",
-    summary: "Returns how many members a sorted set has.",
+    summary: "Returns the number of members in a sorted set.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -57,7 +57,7 @@ pub const ZCARD: Operation = Operation {
 pub const ZRANK: Operation = Operation {
     name: "ZRANK",
     words: "key member",
-    summary: "Returns how many members of a sorted set come before one.",
+    summary: "Returns a member's rank by ascending score.",
     keys: Keys::FIRST,
     run: Run::Read(|args| rank(args, |_set, rank| rank)),
 };
@@ -66,7 +66,7 @@ pub const ZRANK: Operation = Operation {
 pub const ZREVRANK: Operation = Operation {
     name: "ZREVRANK",
     words: "key member",
-    summary: "Returns how many members of a sorted set come behind one.",
+    summary: "Returns a member's rank by descending score.",
     keys: Keys::FIRST,
     run: Run::Read(|args| rank(args, |set, rank| set.len() - 1 - rank)),
 };
@@ -75,7 +75,7 @@ pub const ZREVRANK: Operation = Operation {
 pub const ZRANDMEMBER: Operation = Operation {
     name: "ZRANDMEMBER",
     words: "key [count [WITHSCORES]]",
-    summary: "Returns a member of a sorted set that is chosen at random, or several: with a negative count some of them may come twice.",
+    summary: "Returns random members of a sorted set. A negative count allows duplicates.",
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::random(args, "WITHSCORES", SortedSet::names, score)),
 };
@@ -84,7 +84,7 @@ pub const ZRANDMEMBER: Operation = Operation {
 pub const ZSCAN: Operation = Operation {
     name: "ZSCAN",
     words: scan::WORDS,
-    summary: "Returns a part of a sorted set, and the cursor of the next one: 0 begins, and ends.",
+    summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::scan(args, SortedSet::names, |pair| Some(score(pair)))),
 };

@@ -13,7 +13,7 @@ use crate::types::Key;
 pub const ZPOPMIN: Operation = Operation {
     name: "ZPOPMIN",
     words: "key [count]",
-    summary: "Removes the member of a sorted set that has the lowest score, or several, and returns it with its score.",
+    summary: "Removes and returns the lowest-scoring members of a sorted set, with their scores.",
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Min)),
 };
@@ -22,7 +22,7 @@ pub const ZPOPMIN: Operation = Operation {
 pub const ZPOPMAX: Operation = Operation {
     name: "ZPOPMAX",
     words: "key [count]",
-    summary: "Removes the member of a sorted set that has the highest score, or several, and returns it with its score.",
+    summary: "Removes and returns the highest-scoring members of a sorted set, with their scores.",
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Max)),
 };
@@ -31,7 +31,7 @@ pub const ZPOPMAX: Operation = Operation {
 pub const ZMPOP: Operation = Operation {
     name: "ZMPOP",
     words: "numkeys key [key ...] MIN|MAX [COUNT count]",
-    summary: "Removes a member, or several, of the first of several sorted sets that has any, and returns them with their scores behind its key.",
+    summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
     keys: Keys::COUNTED,
     run: Run::Write(pop_several),
 };
@@ -40,7 +40,7 @@ pub const ZMPOP: Operation = Operation {
 pub const BZPOPMIN: Operation = Operation {
     name: "BZPOPMIN",
     words: "key [key ...] timeout",
-    summary: "Does the same with the lowest score.",
+    summary: "Like BZPOPMAX, for the lowest score.",
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Min)),
 };
@@ -49,7 +49,7 @@ pub const BZPOPMIN: Operation = Operation {
 pub const BZPOPMAX: Operation = Operation {
     name: "BZPOPMAX",
     words: "key [key ...] timeout",
-    summary: "Removes the member with the highest score of the first of several sorted sets that has any, and returns its key, it and its score; waits as BLPOP does.",
+    summary: "Pops the highest-scoring member of the first non-empty sorted set, and returns the key, member and score. Blocks like BLPOP.",
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Max)),
 };
@@ -58,7 +58,7 @@ pub const BZPOPMAX: Operation = Operation {
 pub const BZMPOP: Operation = Operation {
     name: "BZMPOP",
     words: "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
-    summary: "Does what ZMPOP does, and waits for a member.",
+    summary: "Blocking variant of ZMPOP.",
     keys: Keys::COUNTED_BY_SECOND,
     run: Run::Write(|args| {
         let timeout = args.bytes()?;

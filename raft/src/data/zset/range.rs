@@ -13,7 +13,7 @@ use crate::data::{Failure, Keys, Operation, Read, Run, Write};
 pub const ZRANGE: Operation = Operation {
     name: "ZRANGE",
     words: "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-    summary: "Returns members of a sorted set in order: from one rank to another, or within scores, or names.",
+    summary: "Returns sorted set members in a rank, score or lexicographical range.",
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Any)),
 };
@@ -22,7 +22,7 @@ pub const ZRANGE: Operation = Operation {
 pub const ZRANGESTORE: Operation = Operation {
     name: "ZRANGESTORE",
     words: "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
-    summary: "Stores what ZRANGE returns, and returns how many members that are.",
+    summary: "Stores the result of ZRANGE and returns its size.",
     keys: Keys::TWO,
     run: Run::Copy(|args| {
         let (destination, source) = (args.key()?, args.key()?);
@@ -50,7 +50,7 @@ pub const ZRANGESTORE: Operation = Operation {
 pub const ZREVRANGE: Operation = Operation {
     name: "ZREVRANGE",
     words: "key start stop [WITHSCORES]",
-    summary: "Returns members of a sorted set from one rank to another, from behind.",
+    summary: "Returns sorted set members in a rank range, in reverse order.",
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Ranks)),
 };
@@ -59,7 +59,7 @@ pub const ZREVRANGE: Operation = Operation {
 pub const ZRANGEBYSCORE: Operation = Operation {
     name: "ZRANGEBYSCORE",
     words: "key min max [WITHSCORES] [LIMIT offset count]",
-    summary: "Returns the members of a sorted set whose scores are within a range; a ( before a score excludes it.",
+    summary: "Returns sorted set members in a score range; ( excludes a score.",
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Scores { reversed: false })),
 };
@@ -68,7 +68,7 @@ pub const ZRANGEBYSCORE: Operation = Operation {
 pub const ZREVRANGEBYSCORE: Operation = Operation {
     name: "ZREVRANGEBYSCORE",
     words: "key max min [WITHSCORES] [LIMIT offset count]",
-    summary: "Returns the same from behind.",
+    summary: "Like ZRANGEBYSCORE, in reverse order.",
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Scores { reversed: true })),
 };
@@ -77,7 +77,7 @@ pub const ZREVRANGEBYSCORE: Operation = Operation {
 pub const ZRANGEBYLEX: Operation = Operation {
     name: "ZRANGEBYLEX",
     words: "key min max [LIMIT offset count]",
-    summary: "Returns the members of a sorted set that are within a range, where all have one score: - and + are its ends, [a includes a member, and (a excludes it.",
+    summary: "Returns equal-score members in a lexicographical range. - and + are unbounded, [a is inclusive and (a exclusive.",
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Names { reversed: false })),
 };
@@ -86,7 +86,7 @@ pub const ZRANGEBYLEX: Operation = Operation {
 pub const ZREVRANGEBYLEX: Operation = Operation {
     name: "ZREVRANGEBYLEX",
     words: "key max min [LIMIT offset count]",
-    summary: "Returns the same from behind.",
+    summary: "Like ZRANGEBYLEX, in reverse order.",
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Names { reversed: true })),
 };
@@ -95,7 +95,7 @@ pub const ZREVRANGEBYLEX: Operation = Operation {
 pub const ZCOUNT: Operation = Operation {
     name: "ZCOUNT",
     words: "key min max",
-    summary: "Returns how many members of a sorted set have scores within a range.",
+    summary: "Counts the sorted set members in a score range.",
     keys: Keys::FIRST,
     run: Run::Read(|args| count(args, Form::Scores { reversed: false })),
 };
@@ -104,7 +104,7 @@ pub const ZCOUNT: Operation = Operation {
 pub const ZLEXCOUNT: Operation = Operation {
     name: "ZLEXCOUNT",
     words: "key min max",
-    summary: "Returns how many members ZRANGEBYLEX would return.",
+    summary: "Counts the members in a lexicographical range.",
     keys: Keys::FIRST,
     run: Run::Read(|args| count(args, Form::Names { reversed: false })),
 };
@@ -113,7 +113,7 @@ pub const ZLEXCOUNT: Operation = Operation {
 pub const ZREMRANGEBYRANK: Operation = Operation {
     name: "ZREMRANGEBYRANK",
     words: "key start stop",
-    summary: "Removes the members of a sorted set from one rank to another, and returns how many there were.",
+    summary: "Removes the members in a rank range and returns the number removed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Any)),
 };
@@ -122,7 +122,7 @@ pub const ZREMRANGEBYRANK: Operation = Operation {
 pub const ZREMRANGEBYSCORE: Operation = Operation {
     name: "ZREMRANGEBYSCORE",
     words: "key min max",
-    summary: "Removes the members of a sorted set whose scores are within a range, and returns how many there were.",
+    summary: "Removes the members in a score range and returns the number removed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Scores { reversed: false })),
 };
@@ -131,7 +131,7 @@ pub const ZREMRANGEBYSCORE: Operation = Operation {
 pub const ZREMRANGEBYLEX: Operation = Operation {
     name: "ZREMRANGEBYLEX",
     words: "key min max",
-    summary: "Removes the members that ZRANGEBYLEX would return, and returns how many there were.",
+    summary: "Removes the members in a lexicographical range and returns the number removed.",
     keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Names { reversed: false })),
 };

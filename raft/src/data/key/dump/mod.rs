@@ -57,7 +57,7 @@ const VERSION_OF_ENDS: u16 = 12;
 pub const DUMP: Operation = Operation {
     name: "DUMP",
     words: "key",
-    summary: "Returns what is under a key in a form that RESTORE reads, here or in Redis.",
+    summary: "Serialises a key's value for RESTORE, here or in Redis.",
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -76,7 +76,7 @@ pub const DUMP: Operation = Operation {
 pub const RESTORE: Operation = Operation {
     name: "RESTORE",
     words: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-    summary: "Stores what DUMP returned, here or in Redis.",
+    summary: "Creates a key from DUMP output, from here or from Redis.",
     keys: Keys::FIRST,
     run: Run::Copy(|args| {
         let key = args.key()?;
