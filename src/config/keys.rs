@@ -42,126 +42,118 @@ const fn no_flag(
 /// All settings, in the order in which they are documented.
 pub(crate) const KEYS: &[Key] = &[
     flag("data", "none; required", "path", "the data directory"),
-    flag("http", "127.0.0.1:7301", "address", "where to listen for clients"),
-    flag("peer", "127.0.0.1:7401", "address", "where to listen for the other nodes"),
+    flag("http", "127.0.0.1:7301", "address", "listen address for HTTP clients"),
+    flag("peer", "127.0.0.1:7401", "address", "listen address for peers"),
     flag(
         "redis",
         "none",
         "address",
-        "where to listen for [Redis clients](redis.md), usually 127.0.0.1:7501",
+        "listen address for [Redis clients](redis.md), usually 127.0.0.1:7501",
     ),
     flag(
         "redis_cluster",
         "none",
         "address",
-        "where to listen for [Redis clients that route themselves](redis.md#clusters), usually \
-         127.0.0.1:7601: as far from `http` on all nodes",
+        "listen address for [Redis Cluster clients](redis.md#clusters), usually 127.0.0.1:7601; \
+         use the same port offset from `http` on all nodes",
     ),
-    flag("advertise_http", "as `http`", "host:port", "where clients reach this node"),
-    flag("advertise_peer", "as `peer`", "host:port", "where the other nodes reach this one"),
+    flag("advertise_http", "as `http`", "host:port", "address advertised to clients"),
+    flag("advertise_peer", "as `peer`", "host:port", "address advertised to peers"),
     flag(
         "seeds",
         "none",
         "host:port, ...",
-        "peer addresses to ask for the other nodes when they have moved: of any nodes, or a name that \
-         leads to all",
+        "peer addresses for finding nodes that have moved: any nodes, or a name that resolves to \
+         all",
     ),
     flag(
         "zone",
-        "as before; at first none",
+        "unchanged; initially none",
         "text",
-        "what fails together with this node, such as a rack or an availability zone: at most 63 \
-         letters, digits, `.`, `-` and `_`; an empty text for none",
+        "failure domain, such as a rack or availability zone: up to 63 letters, digits, `.`, `-` \
+         and `_`; empty for none",
     ),
     flag(
         "insecure",
         "false",
         "true or false",
-        "listen on addresses that other machines reach, without a token",
+        "allow listening on non-loopback addresses without a token",
     ),
     flag(
         "token_file",
         "none",
         "path",
-        "what clients and nodes must know: [the token](security.md#the-token)",
+        "the [cluster token](security.md#the-token), required from clients and peers",
     ),
-    flag(
-        "audit_log",
-        "standard error",
-        "path",
-        "the file of the [audit log](security.md#audit-log)",
-    ),
+    flag("audit_log", "standard error", "path", "the [audit log](security.md#audit-log) file"),
     flag(
         "tls_cert",
         "none",
         "path",
-        "this node's certificate in PEM: with it, [TLS](security.md#tls) is spoken on all ports",
+        "this node's PEM certificate; enables [TLS](security.md#tls) on all ports",
     ),
-    flag("tls_key", "as `tls_cert`", "path", "the file with its private key"),
-    flag("tls_ca", "none", "path", "the CAs that sign the certificates of nodes and clients"),
+    flag("tls_key", "as `tls_cert`", "path", "the certificate's private key"),
+    flag("tls_ca", "none", "path", "trusted CAs for node and client certificates"),
     flag(
         "tls_client_certs",
         "false",
         "true or false",
-        "serve only clients that show a certificate of such a CA",
+        "require client certificates signed by a trusted CA",
     ),
     flag(
         "tls_optional",
         "false",
         "true or false",
-        "serve clients and nodes without TLS, too, [while a cluster changes to it](security.md#change-to-tls)",
+        "also accept plaintext clients and peers, [while migrating to \
+         TLS](security.md#change-to-tls)",
     ),
     flag(
         "memory_limit",
-        "that of the container or service, which also caps it; else none",
+        "the container or service limit, which also caps it; else none",
         "bytes",
-        "memory of the whole process: data, log and clients get [parts of it](operate.md#memory); at least 256MiB",
+        "process memory limit, [shared](operate.md#memory) by data, log and clients; at least \
+         256MiB",
     ),
     flag(
         "memory_max",
-        "what `memory_limit` has room for; else none",
+        "derived from `memory_limit`; else none",
         "bytes",
-        "how large the data on this node may get, of all shards together: past it writes are refused \
-         that grow it, or [keys go](operate.md#full); at least 1MiB",
+        "data size limit for all shards on this node; at the limit, writes that grow the data are \
+         refused or [keys are evicted](operate.md#full); at least 1MiB",
     ),
     flag(
         "threads",
-        "one for each core, at most 16",
+        "one per core, at most 16",
         "count",
-        "[threads](operate.md#threads) that shards and connections are spread over; 1 to 64",
+        "[threads](operate.md#threads) for shards and connections; 1 to 64",
     ),
-    no_flag(
-        "heartbeat_ms",
-        "100",
-        "milliseconds",
-        "time between a leader's heartbeats; at least 10",
-    ),
+    no_flag("heartbeat_ms", "100", "milliseconds", "leader heartbeat interval; at least 10"),
     no_flag(
         "election_ms_min",
         "400",
         "milliseconds",
-        "least time without a leader before a follower campaigns; at least 3 heartbeats",
+        "minimum election timeout; at least 3 heartbeats",
     ),
     no_flag(
         "election_ms_max",
         "600",
         "milliseconds",
-        "most such time, at most a minute; also the lease: so long after its start a node takes no \
-         part in elections",
+        "maximum election timeout, at most a minute; also the lease: a node stays out of \
+         elections this long after it starts",
     ),
-    no_flag("segment_bytes", "64MiB", "bytes", "size of a segment of the log; 16MiB to 1GiB"),
+    no_flag("segment_bytes", "64MiB", "bytes", "log segment size; 16MiB to 1GiB"),
     no_flag(
         "segments_max",
         "32",
         "count",
-        "segments past which shards that pin the oldest must snapshot, 8 where there is little data \
-         or room; at twice as many, writes are refused",
+        "segment count that forces shards pinning the oldest to snapshot (8 with little data or \
+         disk space); at twice this, writes are refused",
     ),
     no_flag(
         "log_memory_bytes_max",
         "192MiB, at most an eighth of `memory_limit`",
         "bytes",
-        "most log entries in memory; at least 8MiB",
+        "memory limit for log entries; at least 8MiB",
     ),
 ];
 

@@ -69,14 +69,14 @@ impl Metrics {
         let requests = Family::default();
         let seconds = Family::new_with_constructor(latencies as fn() -> Histogram);
         let connections = Gauge::default();
-        registry.register("requests", "Requests answered", requests.clone());
+        registry.register("requests", "Requests served", requests.clone());
         registry.register_with_unit(
             "request_duration",
-            "Time from a request's head to its answer's",
+            "Time from request headers to response headers",
             Unit::Seconds,
             seconds.clone(),
         );
-        registry.register("connections", "Open connections of clients", connections.clone());
+        registry.register("connections", "Open client connections", connections.clone());
         Self { registry, requests, seconds, connections }
     }
 
@@ -126,12 +126,12 @@ fn label(method: &Method) -> &'static str {
 /// Registers them. Without `/proc` there are none.
 fn register(registry: &mut Registry, holdings: &ProcessGauges) {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
-    registry.register("steadfast_build", "The node's program", build);
+    registry.register("steadfast_build", "Build information", build);
     let left = holdings.certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
     let help = "Seconds until the node's certificate expires; infinite without TLS";
     registry.register("steadfast_certificate_left_seconds", help, ConstGauge::new(left));
     let limit = holdings.memory_limit_bytes.map_or(f64::INFINITY, |bytes| bytes as f64);
-    let help = "What memory_limit allows the process; infinite without a limit";
+    let help = "The memory_limit setting; infinite without a limit";
     registry.register("steadfast_memory_limit_bytes", help, ConstGauge::new(limit));
     if let Err(error) = of_system(registry, holdings) {
         tracing::debug!(%error, "the system says nothing of this process");
@@ -161,9 +161,9 @@ fn of_system(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()
     };
     gauge("process_resident_memory_bytes", "Memory in use", stat.rss_bytes().get() as f64);
     gauge("process_open_fds", "Open file descriptors", process.fd_count()? as f64);
-    gauge("process_max_fds", "Most file descriptors that may be open", files_max);
-    gauge("process_start_time_seconds", "When the process started, in Unix time", started);
-    registry.register("process_cpu_seconds", "Processor time used", ConstCounter::new(cpu));
+    gauge("process_max_fds", "Maximum open file descriptors", files_max);
+    gauge("process_start_time_seconds", "Process start time, in Unix seconds", started);
+    registry.register("process_cpu_seconds", "CPU time used", ConstCounter::new(cpu));
     Ok(())
 }
 

@@ -95,15 +95,15 @@ impl Node {
                 bytes.get_or_create(&labels).set(counts.bytes.cast_signed());
             }
         }
-        registry.register("namespace_read_hits", "Reads answered here that found something", hits);
+        registry.register("namespace_read_hits", "Read hits on this replica", hits);
+        registry.register("namespace_read_misses", "Read misses on this replica", misses);
         registry.register(
-            "namespace_read_misses",
-            "Reads answered here that found nothing",
-            misses,
+            "namespace_evicted_keys",
+            "Keys evicted since the namespace was created",
+            evicted,
         );
-        registry.register("namespace_evicted_keys", "Keys evicted since it was created", evicted);
-        registry.register("namespace_keys", "Keys in the replica here", keys);
-        registry.register("namespace_bytes", "Bytes that they count for", bytes);
+        registry.register("namespace_keys", "Keys in this replica", keys);
+        registry.register("namespace_bytes", "Data size in this replica", bytes);
     }
 }
 
@@ -117,7 +117,7 @@ impl Monitor {
         counter("log_written_bytes", "Bytes written to the log, padding included", counts.bytes);
         counter(
             "log_syncs",
-            "fdatasyncs of the log: the fewer for each write, the better writers share them",
+            "Log fdatasync calls; fewer per write means better group commit",
             counts.syncs,
         );
         counter("log_records", "Records written for shards", counts.records);
@@ -125,20 +125,24 @@ impl Monitor {
             registry.register(name, help, gauge(value));
         };
         gauge("log_segments", "Segments in use", counts.segments);
-        gauge("log_disk_bytes", "Bytes of the log's files", counts.disk_bytes);
+        gauge("log_disk_bytes", "Size of the log files", counts.disk_bytes);
         gauge("log_memory_bytes", "Bytes of log entries in memory", counts.memory_bytes);
-        gauge("log_queued_bytes", "Bytes that wait for the log's writer", counts.queued_bytes);
+        gauge("log_queued_bytes", "Bytes queued for the log writer", counts.queued_bytes);
         gauge(
             "log_room_bytes",
-            "Bytes until the log is at its bound and writes are refused: alert on it",
+            "Bytes left until the log is full and writes are refused; alert on this",
             counts.log_room_bytes,
         );
         gauge(
             "disk_room_bytes",
-            "Bytes until the disk is full and writes are refused: alert on it",
+            "Bytes left until the disk is full and writes are refused; alert on this",
             counts.disk_room_bytes,
         );
-        gauge("log_synced_sequence", "The last durable batch", self.ctx.directory.wal().synced().0);
+        gauge(
+            "log_synced_sequence",
+            "Sequence number of the last durable batch",
+            self.ctx.directory.wal().synced().0,
+        );
     }
 
     fn register_shards(&self, registry: &mut Registry) {
@@ -151,27 +155,25 @@ impl Monitor {
             }
             registry.register(name, help, family);
         };
-        family(
-            "shard_leads",
-            "Whether the replica here leads: 1 at one node for each shard",
-            &|it| it.leads().into(),
-        );
+        family("shard_leads", "1 if this replica is the shard's leader, else 0", &|it| {
+            it.leads().into()
+        });
         family("shard_term", "The replica's term", &|it| it.leadership().term.number);
-        family("shard_applied_index", "The last entry applied", &|it| {
+        family("shard_applied_index", "Index of the last applied entry", &|it| {
             it.content().position.map_or(0, |position| position.index)
         });
-        family("shard_last_index", "The last entry in the log", &|it| {
+        family("shard_last_index", "Index of the last log entry", &|it| {
             it.log().state().last.map_or(0, |position| position.index)
         });
-        family("shard_keys", "Keys in the state, expired ones included", &|it| {
+        family("shard_keys", "Keys stored, including expired ones", &|it| {
             it.content().state.keys()
         });
-        family("shard_state_bytes", "Bytes that the state counts: what memory_max bounds", &|it| {
+        family("shard_state_bytes", "Data size counted against memory_max", &|it| {
             it.content().state.bytes()
         });
         family(
             "shard_key_waits",
-            "Requests that wait for keys to change; Redis clients that wait for one key count as one",
+            "Requests blocked on a key change; Redis clients blocked on the same key count as one",
             &|it| it.key_waits(),
         );
     }
@@ -192,31 +194,31 @@ impl Monitor {
             it.content().state.applied().0
         });
         count("shard_proposals", "Entries proposed by this replica", &|it| it.counts().entries);
-        count("shard_proposed_commands", "Commands in those entries", &|it| it.counts().commands);
-        count("shard_read_rounds", "Read confirmations by a majority", &|it| it.counts().rounds);
+        count("shard_proposed_commands", "Commands in proposed entries", &|it| {
+            it.counts().commands
+        });
+        count("shard_read_rounds", "Quorum confirmation rounds for reads", &|it| {
+            it.counts().rounds
+        });
         count(
             "shard_read_fallbacks",
-            "Of those, by the shard's own heartbeats: a peer is silent, or a leader is new",
+            "Read rounds that fell back to shard heartbeats: unresponsive peer or new leader",
             &|it| it.counts().fallbacks,
         );
-        count("shard_confirmed_reads", "Reads that shared them", &|it| it.counts().reads);
-        count("shard_read_hits", "Reads answered here that found something", &|it| {
-            it.counts().hits
+        count("shard_confirmed_reads", "Reads served by confirmation rounds", &|it| {
+            it.counts().reads
         });
-        count("shard_read_misses", "Reads answered here that found nothing", &|it| {
-            it.counts().misses
-        });
-        count("shard_evicted_keys", "Keys removed to make room", &|it| it.counts().evicted);
-        count("shard_expired_keys", "Keys removed because their time was over", &|it| {
-            it.counts().expired
-        });
-        count("shard_leader_changes", "Changes of leader seen here", &|it| {
+        count("shard_read_hits", "Read hits on this replica", &|it| it.counts().hits);
+        count("shard_read_misses", "Read misses on this replica", &|it| it.counts().misses);
+        count("shard_evicted_keys", "Keys evicted", &|it| it.counts().evicted);
+        count("shard_expired_keys", "Keys removed on expiry", &|it| it.counts().expired);
+        count("shard_leader_changes", "Leader changes seen by this replica", &|it| {
             it.counts().leader_changes
         });
     }
 
     fn register_histograms(&self, registry: &mut Registry) {
-        let help = "Seconds that an fdatasync of the log took";
+        let help = "Log fdatasync latency";
         registry.register(
             "log_sync_seconds",
             help,
@@ -227,25 +229,21 @@ impl Monitor {
             let histograms = shards.iter().map(|it| (it.group().shard.0, of(it).clone()));
             registry.register(name, help, Histograms(histograms.collect()));
         };
-        family(
-            "shard_entry_commands",
-            "Commands in an entry proposed here: how well writers share one",
-            &|it| &it.histograms().entry_commands,
-        );
-        family(
-            "shard_queue_seconds",
-            "Seconds that the first command of an entry waited for it",
-            &|it| &it.histograms().queue_seconds,
-        );
+        family("shard_entry_commands", "Commands per proposed entry (batch size)", &|it| {
+            &it.histograms().entry_commands
+        });
+        family("shard_queue_seconds", "Queueing time of an entry's first command", &|it| {
+            &it.histograms().queue_seconds
+        });
         family(
             "shard_apply_seconds",
-            "Seconds that applying entries kept readers out",
+            "Time that applying entries blocked readers",
             &Shard::apply_seconds,
         );
         family("shard_entry_seconds", "Seconds from proposing an entry to applying it", &|it| {
             &it.histograms().entry_seconds
         });
-        family("shard_read_round_seconds", "Seconds that a read confirmation took", &|it| {
+        family("shard_read_round_seconds", "Latency of a read confirmation round", &|it| {
             &it.histograms().round_seconds
         });
     }
