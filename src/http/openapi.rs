@@ -94,7 +94,7 @@ fn render() -> String {
     responses.insert(
         "Problem".to_owned(),
         json!({
-            "description": "Why not, what became of the request, and what to do next.",
+            "description": "The error, the outcome of the request, and the next step.",
             "content": { CONTENT_TYPE: { "schema": problem } },
         }),
     );
@@ -103,18 +103,18 @@ fn render() -> String {
         "info": {
             "title": "steadfast",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "A strongly consistent cache. Bodies of keys are raw bytes; everything \
-                            else is JSON, and every error a problem (RFC 9457).",
+            "description": "A strongly consistent cache. Values are raw bytes, everything else is JSON, and errors \
+         are problem details (RFC 9457).",
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
-        "servers": [{ "url": "http://127.0.0.1:7301", "description": "A node; any takes any request." }],
+        "servers": [{ "url": "http://127.0.0.1:7301", "description": "Any node accepts any request." }],
         // Without a token at the nodes none is needed.
         "security": [{}, { "token": [] }, { "password": [] }],
         "tags": [
             { "name": "keys", "description": "Keys and their values." },
             { "name": "channels", "description": "Publish and subscribe." },
-            { "name": "cluster", "description": "Nodes and shards, and changes of them." },
-            { "name": "node", "description": "The node that is asked." },
+            { "name": "cluster", "description": "Nodes, shards and membership changes." },
+            { "name": "node", "description": "The responding node." },
         ],
         "paths": paths,
         "components": {
@@ -257,60 +257,48 @@ enum HeaderKind {
 
 /// All non-standard response headers: name, type and description.
 const HEADERS: &[(&str, HeaderKind, &str)] = &[
-    ("accept-encoding", HeaderKind::Text, "How a body may be encoded: not at all."),
-    ("allow", HeaderKind::Text, "The methods that the path knows."),
+    ("accept-encoding", HeaderKind::Text, "Accepted body encodings: none."),
+    ("allow", HeaderKind::Text, "The methods that the path supports."),
     (
         "cache-control",
         HeaderKind::Text,
-        "Whether a cache may keep the answer; it must always ask again.",
+        "Whether the response may be cached; caches must always revalidate.",
     ),
     (
         "content-security-policy",
         HeaderKind::Text,
-        "No browser may take a value for a page of this site.",
+        "Stops browsers from running a value as a page of this origin.",
     ),
-    ("etag", HeaderKind::Text, "The key's version, for conditions, with its quotes."),
-    ("location", HeaderKind::Text, "Where to ask."),
+    ("etag", HeaderKind::Text, "The key's version, quoted, for conditional requests."),
+    ("location", HeaderKind::Text, "The URL to request."),
     ("retry-after", HeaderKind::Number, "Seconds after which the same request may succeed."),
-    (
-        header::SERVER_TIMING,
-        HeaderKind::Text,
-        "How long the answer took at the node, in milliseconds.",
-    ),
-    (header::APPLIED, HeaderKind::Number, "The shard's count of mutations as of the answer."),
-    (header::BATCH_FAILED, HeaderKind::Number, "How many items were not carried out."),
-    (header::CONSISTENCY, HeaderKind::Text, "What the answer promises."),
-    (header::EXISTED, HeaderKind::Flag, "Whether the key was there."),
-    (
-        header::EXPIRES_IN,
-        HeaderKind::Number,
-        "What is left of the key's time to live, in milliseconds.",
-    ),
-    (header::IMPORT_LINES, HeaderKind::Number, "How many lines are certainly imported."),
+    (header::SERVER_TIMING, HeaderKind::Text, "Server processing time, in milliseconds."),
+    (header::APPLIED, HeaderKind::Number, "The shard's revision as of the response."),
+    (header::BATCH_FAILED, HeaderKind::Number, "The number of items not executed."),
+    (header::CONSISTENCY, HeaderKind::Text, "The consistency level of the response."),
+    (header::EXISTED, HeaderKind::Flag, "Whether the key existed."),
+    (header::EXPIRES_IN, HeaderKind::Number, "The key's remaining TTL, in milliseconds."),
+    (header::IMPORT_LINES, HeaderKind::Number, "The number of lines known to be imported."),
     (header::LEADER, HeaderKind::Number, "The shard's leader."),
     (
         header::LEASE,
         HeaderKind::Text,
-        "The value is to be fetched, and stored with this as `If-Match`.",
+        "A miss lease: fetch the value and store it with this as `If-Match`.",
     ),
     (
         header::LOG_TIME,
         HeaderKind::Number,
-        "The shard's clock as of the answer, in Unix milliseconds.",
+        "The shard's clock as of the response, in Unix milliseconds.",
     ),
     (header::MAP_EPOCH, HeaderKind::Number, "The version of the slot map."),
-    (header::NODE, HeaderKind::Number, "The node whose state answered."),
-    (header::REVISION, HeaderKind::Number, "The key's version, as a number that only grows."),
+    (header::NODE, HeaderKind::Number, "The node that served the request."),
+    (header::REVISION, HeaderKind::Number, "The key's version, as an increasing number."),
     (header::SHARD, HeaderKind::Number, "The shard of the key."),
-    (
-        header::STALE_MS,
-        HeaderKind::Number,
-        "For how long the value has been stale, in milliseconds.",
-    ),
-    (header::STALENESS_MS, HeaderKind::Number, "How old a stale answer is at most."),
+    (header::STALE_MS, HeaderKind::Number, "How long the value has been stale, in milliseconds."),
+    (header::STALENESS_MS, HeaderKind::Number, "The maximum staleness of the response."),
     (header::TERM, HeaderKind::Text, "The leader's term: `5.2` is term 5, led by node 2."),
-    ("www-authenticate", HeaderKind::Text, "How to show the token."),
-    ("x-content-type-options", HeaderKind::Text, "No browser may guess what a value is."),
+    ("www-authenticate", HeaderKind::Text, "The authentication scheme."),
+    ("x-content-type-options", HeaderKind::Text, "Disables content type sniffing."),
 ];
 
 /// Headers of every key response.
@@ -431,24 +419,24 @@ fn all_parameters() -> Value {
 /// Parameters of lists, exports and imports.
 fn range_parameters() -> Value {
     json!({
-        "prefix": text("prefix", "What the keys begin with. Not with `prefix64`."),
-        "prefix64": query("prefix64", BASE64URL_OR_NONE, "The base64url of what the keys begin with."),
-        "start": text("start", "The first key to list. Not with `start64` or `cursor`."),
+        "prefix": text("prefix", "The key prefix. Excludes `prefix64`."),
+        "prefix64": query("prefix64", BASE64URL_OR_NONE, "The key prefix, in base64url."),
+        "start": text("start", "The first key to list. Excludes `start64` and `cursor`."),
         "start64": query("start64", BASE64URL_OR_NONE, "The base64url of the first key to list."),
-        "cursor": query("cursor", BASE64URL, "What the page before gave to go on with."),
-        "export_cursor": text("cursor", "The last cursor of an export that was cut."),
+        "cursor": query("cursor", BASE64URL, "The cursor from the previous page."),
+        "export_cursor": text("cursor", "The last cursor of an interrupted export."),
         "first_line": {
             "name": "first_line", "in": "query",
-            "description": "The number of the body's first line, to go on in a file.",
+            "description": "The line number of the body's first line, to resume a file.",
             "schema": { "type": "integer", "minimum": 1, "maximum": 1_u64 << 47, "default": 1 },
         },
         "only_absent": {
             "name": "if_absent", "in": "query",
-            "description": "Whether keys that are there stay as they are.",
+            "description": "Whether to leave existing keys unchanged.",
             "schema": { "type": "boolean" },
         },
         "limit": {
-            "name": "limit", "in": "query", "description": "Most keys of the page.",
+            "name": "limit", "in": "query", "description": "Maximum keys per page.",
             "schema": { "type": "integer", "minimum": 1, "maximum": PAGE_MAX, "default": PAGE_MAX },
         },
         "by": {
@@ -456,7 +444,7 @@ fn range_parameters() -> Value {
             "schema": { "type": "string", "enum": ["bytes", "uses"], "default": "bytes" },
         },
         "values": {
-            "name": "values", "in": "query", "description": "Whether values are wanted, too.",
+            "name": "values", "in": "query", "description": "Whether to include values.",
             "schema": { "type": "boolean" },
         },
     })
@@ -475,10 +463,10 @@ fn event_parameters() -> Value {
             "schema": { "type": "array", "items": channel },
         },
         "patterns": {
-            "name": "pattern", "in": "query", "description": "Patterns of names, as in `PSUBSCRIBE`.",
+            "name": "pattern", "in": "query", "description": "Channel patterns, as in `PSUBSCRIBE`.",
             "schema": { "type": "array", "items": channel },
         },
-        "after": query("after", POSITION, "The position of the last event that the client has."),
+        "after": query("after", POSITION, "The position of the last event received."),
         "last_event_id": condition("last-event-id", POSITION, "The same as `after`, which it overrides."),
     })
 }
@@ -487,27 +475,27 @@ fn event_parameters() -> Value {
 fn membership_parameters() -> Value {
     json!({
         "node": {
-            "name": "id", "in": "path", "required": true, "description": "A node's number.",
+            "name": "id", "in": "path", "required": true, "description": "A node ID.",
             "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
         },
         "name": name("name", "The name of a user, role or namespace."),
         "token_name": name("token", "The name of a token."),
         "operation": {
-            "name": "id", "in": "path", "required": true, "description": "An operation's number.",
+            "name": "id", "in": "path", "required": true, "description": "An operation ID.",
             "schema": { "type": "integer", "minimum": 0 },
         },
         "dry_run": {
             "name": "dry_run", "in": "query",
-            "description": "Whether only the plan is wanted: nothing begins.",
+            "description": "Whether to return the plan without applying it.",
             "schema": { "type": "boolean" },
         },
         "plan": {
             "name": "plan", "in": "query",
-            "description": "The version of a plan. If the cluster has changed since, nothing begins.",
+            "description": "A plan's version. The change is refused if the cluster has changed since.",
             "schema": { "type": "integer", "minimum": 0 },
         },
         "reason": {
-            "name": "reason", "in": "query", "description": "Why, for the cluster's history.",
+            "name": "reason", "in": "query", "description": "The reason to record in the cluster's history.",
             "schema": {
                 "type": "string",
                 "maxLength": REASON_BYTES_MAX,
@@ -522,22 +510,22 @@ fn lease_parameters() -> Value {
     json!({
         "on_miss": {
             "name": "on_miss", "in": "query",
-            "description": "Whether the client can fetch the value if there is none: one is asked to, by \
-                            `Steadfast-Lease`, and others wait for it.",
+            "description": "Requests a lease on a miss: one client gets `Steadfast-Lease` and fetches the value \
+         while others wait.",
             "schema": { "type": "string", "enum": ["lease"] },
         },
-        "lease": query("lease", DURATION, "How long that may take, with `on_miss` alone; an hour at most."),
+        "lease": query("lease", DURATION, "The lease duration, at most an hour. Requires `on_miss`."),
         "stale_while_revalidate": query(
             "stale_while_revalidate",
             DURATION,
-            "The last part of the key's life, in which its value will do while one client renews it, with \
-             `on_miss` alone.",
+            "The final part of the TTL, in which the value is served while one client refreshes \
+             it. Requires `on_miss`.",
         ),
         "stale_if_error": query(
             "stale_if_error",
             DURATION,
-            "The last part of the key's life, in which its value will do if nobody renews it, with `on_miss` \
-             alone.",
+            "The final part of the TTL, in which the value is served if no client refreshes it. \
+             Requires `on_miss`.",
         ),
     })
 }
@@ -546,8 +534,8 @@ fn key_parameters() -> Value {
     json!({
         "key": {
             "name": "key", "in": "path", "required": true,
-            "description": "The key, percent-encoded; it may hold slashes and any bytes. One with an \
-                            empty, `.` or `..` segment goes to `/v1/kv?key64=` and its base64url.",
+            "description": "The key, percent-encoded; it may contain slashes and any bytes. If it has an empty, `.` \
+         or `..` segment, use `/v1/kv?key64=` with its base64url.",
             "schema": {
                 "type": "string",
                 "minLength": 1,
@@ -557,34 +545,33 @@ fn key_parameters() -> Value {
         },
         "key64": {
             "name": "key64", "in": "query", "required": true,
-            "description": "The base64url of the key, which may be any.",
+            "description": "Any key, in base64url.",
             "schema": { "type": "string", "pattern": BASE64URL },
         },
         "shard": {
-            "name": "id", "in": "path", "required": true, "description": "A shard's number.",
+            "name": "id", "in": "path", "required": true, "description": "A shard ID.",
             "schema": { "type": "integer", "minimum": 0, "maximum": limits::SHARDS_MAX },
         },
-        "ttl": query("ttl", DURATION, "How long the key lives, such as `60s`; a hundred years at most."),
-        "timeout": query("timeout", TIMEOUT, "How long the request may take, up to `30s`."),
+        "ttl": query("ttl", DURATION, "The TTL, such as `60s`; at most a hundred years."),
+        "timeout": query("timeout", TIMEOUT, "The request timeout, up to `30s`."),
         "max_staleness": query(
             "max_staleness",
             DURATION,
-            "How old an answer may be, with `consistency=stale` alone.",
+            "The maximum staleness. Requires `consistency=stale`.",
         ),
         "min_revision": {
             "name": "min_revision", "in": "query",
-            "description": "How many mutations of the shard an answer must reflect, with \
-                            `consistency=stale` alone.",
+            "description": "The minimum shard revision. Requires `consistency=stale`.",
             "schema": { "type": "integer", "minimum": 0 },
         },
         "wait": query(
             "wait",
             TIMEOUT,
-            "How long to wait until the key is there, or has another version than those in `If-None-Match` \
-             (`\"\"` for none), up to `30s`.",
+            "How long to wait for the key to exist, or to have a version not in `If-None-Match` \
+             (`\"\"` for a missing key), up to `30s`.",
         ),
         "consistency": {
-            "name": "consistency", "in": "query", "description": "What the answer promises.",
+            "name": "consistency", "in": "query", "description": "The consistency level of the response.",
             "schema": {
                 "type": "string",
                 "enum": ["linearizable", "lease", "stale"],
@@ -593,17 +580,17 @@ fn key_parameters() -> Value {
         },
         "route": {
             "name": header::ROUTE, "in": "header",
-            "description": "What the node does if another leads.",
+            "description": "What the node does if it is not the leader.",
             "schema": { "type": "string", "enum": ["proxy", "redirect", "local"], "default": "proxy" },
         },
         "route_many": {
             "name": header::ROUTE, "in": "header",
-            "description": "What the node does with keys that others lead.",
+            "description": "How the node handles keys led by other nodes.",
             "schema": { "type": "string", "enum": ["proxy", "local"], "default": "proxy" },
         },
-        "if_match": condition("if-match", ETAG, "The key has this ETag, or with `*` is there."),
-        "if_absent": condition("if-none-match", "^[*]$", "The key is not there. Not with `If-Match`."),
-        "if_match_any": condition("if-match", ETAGS, "The versions that the client can use."),
+        "if_match": condition("if-match", ETAG, "The key must have this ETag, or with `*` must exist."),
+        "if_absent": condition("if-none-match", "^[*]$", "The key must not exist. Excludes `If-Match`."),
+        "if_match_any": condition("if-match", ETAGS, "The versions that the client accepts."),
         "if_none_match": condition("if-none-match", ETAGS, "The versions that the client has."),
     })
 }

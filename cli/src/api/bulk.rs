@@ -103,20 +103,20 @@ pub struct End {
     pub keys: u64,
 }
 
-/// What came of an import that met nothing that stopped it.
+/// The result of an import that ran without error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImportAnswer {
-    /// The number of the last line. All up to it are done with.
+    /// The number of the last line. All lines up to it were processed.
     pub lines: u64,
-    /// Keys that were stored.
+    /// Keys stored.
     pub stored: u64,
-    /// Keys that were there and stay as they were: only with `if_absent`.
+    /// Existing keys left unchanged, with `if_absent`.
     pub kept: u64,
-    /// Keys whose time had passed by now: they were not stored.
+    /// Keys skipped because they had expired.
     pub expired: u64,
-    /// Whether the last line was the end mark. Without it there may have been more.
+    /// Whether the last line was the end marker. If not, the input may be truncated.
     pub ended: bool,
-    /// Whether the last key was not stored, so that lines which go on with it are to be left out.
+    /// Whether the last key was skipped, so its continuation lines must be skipped too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passed_over: bool,
 }

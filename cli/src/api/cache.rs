@@ -7,61 +7,61 @@ use serde::{Deserialize, Serialize};
 
 use super::namespace::NamespaceStats;
 
-/// The answer to `GET /v1/cache`: what one node knows. Sums over all nodes are those of the cluster.
+/// The response to `GET /v1/cache`: one node's statistics. Sum over all nodes for cluster totals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CacheView {
-    /// Which keys go when a node is full.
+    /// The eviction policy.
     pub policy: String,
-    /// Bytes that all data at this node counts for.
+    /// Size of all data on this node, in bytes.
     pub memory_bytes: u64,
-    /// How many they may be. `None`: there is no bound.
+    /// The data size limit. Null if unlimited.
     pub memory_bytes_max: Option<u64>,
-    /// Keys of the shards that the node leads, expired ones that are still to be removed included.
+    /// Keys in the shards this node leads, including expired keys not yet removed.
     pub keys: u64,
-    /// Bytes that they count for.
+    /// Their size in bytes.
     pub bytes: u64,
-    /// Reads that the node has answered since it started and that found something.
+    /// Read hits since the node started.
     pub hits: u64,
-    /// Those that found nothing.
+    /// Read misses since the node started.
     pub misses: u64,
-    /// Keys of the shards that it leads that it has removed to make room.
+    /// Keys this node has evicted from the shards it leads.
     pub evicted: u64,
-    /// Those that it has removed because their time was over.
+    /// Keys it has removed from those shards on expiry.
     pub expired: u64,
-    /// The counts of each namespace, by name.
+    /// Statistics per namespace, by name.
     #[serde(default)]
     pub namespaces: BTreeMap<String, NamespaceStats>,
 }
 
-/// What makes keys stand out.
+/// How keys are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Rank {
-    /// The bytes that they count for.
+    /// By size.
     Bytes,
-    /// How often they were used of late.
+    /// By recent use.
     Uses,
 }
 
-/// The answer to `GET /v1/cache/keys`: keys of the shards that one node leads.
+/// The response to `GET /v1/cache/keys`: keys in the shards one node leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopKeys {
-    /// Those that stand out, the first first.
+    /// The top keys, highest first.
     pub keys: Vec<TopKey>,
 }
 
-/// A key that stands out.
+/// A ranked key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TopKey {
-    /// The key, where it is text.
+    /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The base64url of the key, where it is not.
+    /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
-    /// The bytes that it counts for with its value.
+    /// Size of the key and its value, in bytes.
     pub bytes: u64,
-    /// How often it was used of late, 15 at most; with a policy of `lru`, how lately. 0 where nobody counted.
+    /// Recent use frequency, up to 15; recency with an `lru` policy. 0 if not tracked.
     pub uses: u8,
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// A message was published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PublishAnswer {
-    /// How many subscriptions at this node match. Those at other nodes are not counted.
+    /// Matching subscriptions on this node. Other nodes are not counted.
     pub local_subscribers: usize,
 }
 

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 pub struct InitRequest {
     /// The nodes' peer addresses, `host:port`. The first becomes node 1, and so on.
     pub nodes: Vec<String>,
-    /// How many shards hold the keys. Fixed from then on.
+    /// Number of data shards. Cannot be changed later.
     #[serde(default = "shards_default")]
     pub shards: u32,
-    /// How many replicas each of them has: odd, and at most as many as there are nodes. A single node has
-    /// one of each until there are three.
+    /// Replicas per shard: odd, and at most the number of nodes. A single-node cluster has one
+    /// until it grows to three nodes.
     #[serde(default = "replicas_default")]
     pub replicas: u32,
 }
@@ -31,12 +31,12 @@ fn replicas_default() -> u32 {
     REPLICAS_DEFAULT
 }
 
-/// Its answer: 201 if this call founded the cluster, 200 if an earlier one did.
+/// The response: 201 if this call bootstrapped the cluster, 200 if an earlier one did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InitAnswer {
-    /// The cluster, in hexadecimal.
+    /// The cluster ID, in hexadecimal.
     pub cluster: String,
-    /// Whether this call founded it.
+    /// Whether this call bootstrapped it.
     pub founded: bool,
 }
 
@@ -58,63 +58,63 @@ pub const POLICIES: [&str; 14] = [
     "ttl",
 ];
 
-/// The answer to `GET /v1/eviction`, and the body of `PUT /v1/eviction`.
+/// The response to `GET /v1/eviction`, and the body of `PUT /v1/eviction`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Eviction {
-    /// Which keys go when the data reaches `memory_max`, by the names that Redis has for it, such as `noeviction` or
+    /// The eviction policy at `memory_max`, by its Redis name, such as `noeviction` or
     /// `allkeys-lfu`.
     #[schemars(extend("enum" = POLICIES))]
     pub policy: String,
 }
 
-/// The answer to `GET /v1/cluster`: what one node knows, without asking anyone.
+/// The response to `GET /v1/cluster`: one node's local view.
 ///
-/// Each fact carries its own age, so that a node that has lost its peers shows it.
+/// Each fact has its own age, which shows when a node has lost its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterView {
-    /// The cluster, in hexadecimal. `None`: the node belongs to none yet.
+    /// The cluster ID, in hexadecimal. Null if the node is uninitialised.
     pub cluster: Option<String>,
-    /// The node's id in it.
+    /// The node's ID.
     pub node: Option<u32>,
-    /// The version of the node's program.
+    /// The node's software version.
     pub version: String,
-    /// Whether the node is on its way out.
+    /// Whether the node is shutting down.
     pub stopping: bool,
-    /// Why the node should not be sent requests, if it should not.
+    /// Why the node is not ready, if it is not.
     pub unready: Option<String>,
-    /// Days until the node's certificate expires, if it speaks TLS.
+    /// Days until the node's certificate expires, if it uses TLS.
     #[serde(default)]
     pub certificate_days: Option<u64>,
-    /// The age of this view: 0, as it is made anew for each request.
+    /// The age of this view. Always 0: it is built per request.
     pub age_ms: u64,
-    /// The version of the cluster's map that the node goes by: the higher, the newer. 0: none.
+    /// The version of the node's cluster map; higher is newer. 0 if it has none.
     #[serde(default)]
     pub map_version: u64,
-    /// Whether placement is paused: no more replicas begin to move.
+    /// Whether placement is paused, so no new replica moves start.
     #[serde(default)]
     pub paused: bool,
     /// The nodes of the cluster, by id.
     pub nodes: Vec<NodeView>,
-    /// The shards that the node keeps a replica of, by id.
+    /// The shards with a replica on this node, by id.
     pub shards: Vec<ShardView>,
 }
 
-/// What a node knows of a node.
+/// One node's view of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeView {
     /// Its id.
     pub id: u32,
-    /// Its place in the cluster.
+    /// Its membership state.
     #[serde(default)]
     pub state: NodeState,
-    /// Where its peers reach it.
+    /// Its peer address.
     pub peer: String,
-    /// Where clients reach it, once it has said so.
+    /// Its client address, once advertised.
     pub http: Option<String>,
-    /// Milliseconds since it was last heard of; `None`: never.
+    /// Milliseconds since the last contact. Null if never.
     pub heard_ms_ago: Option<u64>,
-    /// Why no connection to it can be made, if the last try failed.
+    /// Why it is unreachable, if the last connection attempt failed.
     #[serde(default)]
     pub unreachable: Option<Unreachable>,
 }
@@ -134,137 +134,134 @@ impl NodeView {
     }
 }
 
-/// The answer to `GET /v1/cluster/nodes`: what one node knows of all, without asking anyone.
+/// The response to `GET /v1/cluster/nodes`: one node's local view of all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodesView {
-    /// The cluster, in hexadecimal. `None`: the node that answers belongs to none yet.
+    /// The cluster ID, in hexadecimal. Null if the responding node is uninitialised.
     pub cluster: Option<String>,
-    /// The id of the node that answers.
+    /// The responding node's ID.
     pub node: Option<u32>,
-    /// The age of this view: 0, as it is made anew for each request. What it holds has ages of its
-    /// own.
+    /// The age of this view. Always 0: it is built per request. Its contents have their own ages.
     pub age_ms: u64,
     /// The nodes of the cluster, by id.
     pub nodes: Vec<NodeDetails>,
 }
 
-/// What a node knows of a node, and what that one last told of itself: nodes do so each second.
+/// A node and its last status report. Nodes report every second.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeDetails {
-    /// Who it is, and when it was heard of.
+    /// Its identity and last contact.
     #[serde(flatten)]
     pub view: NodeView,
-    /// What fails together with it, if it says so.
+    /// Its failure domain, if set.
     pub zone: Option<String>,
-    /// The version of its program, once it has said so.
+    /// Its software version, once reported.
     pub version: Option<String>,
-    /// Milliseconds since it told what follows; `None`: never, and none of it is known.
+    /// Milliseconds since it reported the remaining fields. Null if it never has.
     pub told_ms_ago: Option<u64>,
-    /// How many replicas it keeps, or should.
+    /// Number of replicas assigned to it.
     pub replicas: Option<u64>,
-    /// How many of them lead, each confirmed by a majority. `None` also while it is silent: others
-    /// may lead by now.
+    /// Number of shards it leads, confirmed by a quorum. Also null while it is unresponsive.
     pub leads: Option<u64>,
-    /// Most entries that one of them lacks, by the word of its leader, where one is heard.
+    /// The largest lag of its replicas in entries, as reported by reachable leaders.
     pub lag_entries: Option<u64>,
-    /// Bytes of the keys and values that its replicas hold.
+    /// Size of the keys and values in its replicas, in bytes.
     pub data_bytes: Option<u64>,
-    /// Bytes that can still be written to the disk that holds its data.
+    /// Free bytes on its data disk.
     pub disk_free_bytes: Option<u64>,
-    /// Bytes that this disk holds in all.
+    /// Total bytes on its data disk.
     pub disk_total_bytes: Option<u64>,
 }
 
-/// The answer to `GET /v1/cluster/shards`: what one node knows of all, without asking anyone.
+/// The response to `GET /v1/cluster/shards`: one node's local view of all shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardsView {
-    /// The cluster, in hexadecimal. `None`: the node that answers belongs to none yet.
+    /// The cluster ID, in hexadecimal. Null if the responding node is uninitialised.
     pub cluster: Option<String>,
-    /// The id of the node that answers.
+    /// The responding node's ID.
     pub node: Option<u32>,
-    /// The age of this view: 0, as it is made anew for each request. What it holds has ages of its
-    /// own.
+    /// The age of this view. Always 0: it is built per request. Its contents have their own ages.
     pub age_ms: u64,
     /// The shards of the cluster, by id.
     pub shards: Vec<ShardDetails>,
 }
 
-/// What a node knows of a shard, by the word of those that keep it: nodes tell each other each second.
+/// A shard, as reported by the nodes that host it. Nodes report every second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardDetails {
     /// Its id.
     pub id: u32,
-    /// The node that says that it leads and that a majority confirmed it, where it is heard.
+    /// The node that reports quorum-confirmed leadership, if reachable.
     pub leader: Option<u32>,
-    /// Its replicas. The node of the first should lead.
+    /// Its replicas. The first is the preferred leader.
     pub replicas: Vec<ReplicaDetails>,
 }
 
-/// What a node last told of a replica that it keeps.
+/// A node's last report on one of its replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaDetails {
     /// The node.
     pub node: u32,
-    /// Milliseconds since it told what follows; `None`: never, and none of it is known.
+    /// Milliseconds since it reported the remaining fields. Null if it never has.
     pub told_ms_ago: Option<u64>,
     /// The role of its replica.
     pub role: Option<Role>,
-    /// The index of the last entry in the log there.
+    /// The index of its last log entry.
     pub last_index: Option<u64>,
-    /// The index of the last entry applied there.
+    /// The index of its last applied entry.
     pub applied_index: Option<u64>,
-    /// Keys in the state there, expired ones that are still to be removed included.
+    /// Its keys, including expired keys not yet removed.
     pub keys: Option<u64>,
-    /// Bytes that the state there counts.
+    /// Its data size in bytes.
     pub bytes: Option<u64>,
 }
 
-/// A node's place in its cluster.
+/// A node's membership state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It keeps replicas, and may lead.
+    /// It hosts replicas and may lead.
     #[default]
     Active,
-    /// It is new, and gets its replicas.
+    /// It is new and is receiving replicas.
     Joining,
-    /// It gives away what it leads.
+    /// It is handing off leadership.
     Draining,
-    /// It gives away its replicas, and then goes.
+    /// It is handing off its replicas before removal.
     Leaving,
 }
 
 /// Why a node cannot reach another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unreachable {
-    /// Milliseconds since the first try that failed.
+    /// Milliseconds since the first failed attempt.
     pub for_ms: u64,
-    /// What came of the last, and where.
+    /// The last attempt's error and address.
     pub why: String,
 }
 
-/// What a node knows of a shard.
+/// One node's view of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardView {
     /// Its id.
     pub id: u32,
-    /// The role of the replica here.
+    /// The local replica's role.
     pub role: Role,
-    /// The leader, as the replica here knows it.
+    /// The leader known to the local replica.
     pub leader: Option<u32>,
     /// The replica's term: `term.node`.
     pub term: String,
-    /// The nodes whose replicas vote.
+    /// The voting nodes.
     pub voters: Vec<u32>,
-    /// The last entry in the log here.
+    /// The last local log entry.
     pub last: Option<Position>,
-    /// The last entry applied here.
+    /// The last locally applied entry.
     pub applied: Option<Position>,
-    /// Keys in the state here, expired ones that are still to be removed included.
+    /// Local keys, including expired keys not yet removed.
     pub keys: u64,
-    /// Bytes that the state here counts.
+    /// Local data size in bytes.
     pub bytes: u64,
-    /// Milliseconds since a majority last confirmed the leader, where the replica here leads.
+    /// Milliseconds since the last quorum confirmation, if the local replica is the leader.
     pub confirmed_ms_ago: Option<u64>,
 }
 
@@ -277,28 +274,28 @@ pub struct Position {
     pub term: String,
 }
 
-/// What a replica is in its group.
+/// A replica's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// It proposes.
+    /// Proposes entries.
     Leader,
-    /// It follows, and votes.
+    /// Replicates and votes.
     Follower,
-    /// It asks for votes.
+    /// Is requesting votes.
     Candidate,
-    /// It follows, and does not vote.
+    /// Replicates without voting.
     Learner,
-    /// It stopped.
+    /// Has stopped.
     Halted,
 }
 
-/// The answer to `GET /v1/shards/{id}/hash`.
+/// The response to `GET /v1/shards/{id}/hash`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardHash {
     /// The shard.
     pub shard: u32,
-    /// The entry it is as of.
+    /// The last applied entry that the hash covers.
     pub applied: Option<Position>,
     /// Hexadecimal. Equal for replicas that applied the same entries.
     pub hash: String,
@@ -308,21 +305,21 @@ pub struct ShardHash {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransferRequest {
-    /// The node that shall lead.
+    /// The new leader.
     #[schemars(range(min = 1, max = u32::MAX))]
     pub to: u32,
 }
 
-/// Its answer: 200 once that node leads, also if it led before.
+/// The response: 200 once that node is the leader, even if it already was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TransferAnswer {
     /// The shard.
     pub shard: u32,
-    /// The node that leads it now.
+    /// The current leader.
     pub leader: u32,
 }
 
-/// The answer to `POST /v1/shards/{id}/snapshot`, once the snapshot is durable.
+/// The response to `POST /v1/shards/{id}/snapshot`, once the snapshot is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SnapshotAnswer {
     /// The shard.
@@ -333,11 +330,11 @@ pub struct SnapshotAnswer {
     pub index: u64,
 }
 
-/// The answer to `GET /v1/version`.
+/// The response to `GET /v1/version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Version {
-    /// The version of the node's program.
+    /// The node's software version.
     pub version: String,
-    /// The version of this interface.
+    /// The API version.
     pub api: String,
 }

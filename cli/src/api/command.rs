@@ -14,14 +14,14 @@ pub const PATH: &str = "/v1/command";
 /// The largest whole number that every reader of JSON keeps exactly.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// A command: its name, and its words.
+/// A command and its arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CommandRequest(#[schemars(length(min = 1))] pub Vec<Word>);
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CommandAnswer {
-    /// Null where there is nothing.
+    /// The reply; null for nil.
     pub result: Word,
 }
 

@@ -9,40 +9,40 @@ use super::schema::DURATION;
 /// Where numbers are counted.
 pub const PATH: &str = "/v1/incr";
 
-/// What to add to the number under a key. An empty body means all defaults.
+/// An increment. An empty body uses all defaults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct IncrRequest {
-    /// What is added; a negative number is taken away. Default: 1.
+    /// The amount to add; may be negative. Default: 1.
     pub by: Exact<i64>,
-    /// What it is added to where there is no such key. Default: 0.
+    /// The initial value if the key does not exist. Default: 0.
     pub initial: Exact<i64>,
-    /// The sum must not be less.
+    /// The minimum allowed result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min: Option<Exact<i64>>,
-    /// The sum must not be more.
+    /// The maximum allowed result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<Exact<i64>>,
-    /// How long a key that this creates lives, such as `60s`; without it, for ever. A key that is
-    /// there keeps what it has.
+    /// The TTL if the key is created, such as `60s`. Default: no expiry. An existing key keeps its
+    /// TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = DURATION))]
     pub ttl: Option<String>,
-    /// Whether `ttl` counts anew for a key that is there, too.
+    /// Whether `ttl` also applies to an existing key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renew_ttl: bool,
 }
 
-/// A number that was counted.
+/// The result of an increment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IncrAnswer {
-    /// The sum, which is the key's value now.
+    /// The new value.
     pub value: Exact<i64>,
-    /// Whether there was no such key before.
+    /// Whether the key was created.
     pub created: bool,
     /// The key's new version.
     pub revision: Exact<u64>,
-    /// What is left of its time to live, in milliseconds.
+    /// The remaining TTL, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }

@@ -3,66 +3,64 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The answer to `GET /v1/limits`. Each name ends with what it bounds and its unit; what is past a
-/// bound gets an error that says so, never a longer queue.
+/// The response to `GET /v1/limits`. Each name includes its unit. Exceeding a limit causes an
+/// error, not queueing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Limits {
-    /// Longest key.
+    /// Maximum key size.
     pub key_bytes_max: u64,
-    /// Longest value.
+    /// Maximum value size.
     pub value_bytes_max: u64,
-    /// Conditions and operations of one transaction.
+    /// Conditions and operations per transaction.
     pub txn_items_max: u64,
-    /// Items of one request for many keys.
+    /// Items per multi-key request.
     pub many_items_max: u64,
-    /// Longest line of an import.
+    /// Maximum import line size.
     pub import_line_bytes_max: u64,
-    /// Longest time to live.
+    /// Maximum TTL.
     pub ttl_ms_max: u64,
-    /// Longest `timeout` that a request may ask for.
+    /// Maximum request `timeout`.
     pub timeout_ms_max: u64,
-    /// Time for a read that names none.
+    /// Default read timeout.
     pub read_timeout_ms_default: u64,
-    /// Time for a write that names none.
+    /// Default write timeout.
     pub write_timeout_ms_default: u64,
-    /// Writes of one shard that are accepted and not yet answered.
+    /// In-flight writes per shard.
     pub proposals_inflight_max: u64,
-    /// Bytes of such writes.
+    /// Bytes of in-flight writes per shard.
     pub proposals_inflight_bytes_max: u64,
-    /// Linearizable reads of one shard that wait for their confirmation.
+    /// Linearizable reads awaiting confirmation, per shard.
     pub reads_waiting_max: u64,
-    /// Requests at one replica that wait for a key to change.
+    /// Requests waiting for a key to change, per node.
     pub key_waits_max: u64,
-    /// Longest such wait.
+    /// Maximum wait for a key to change.
     pub key_wait_ms_max: u64,
-    /// Bytes of keys and values on this node, past which writes that grow them are refused. `None`:
-    /// no bound.
+    /// Data size on this node above which writes that grow it are refused. Null if unlimited.
     pub memory_bytes_max: Option<u64>,
-    /// Bytes of the log on this node's disk, past which writes are refused until a snapshot is there.
+    /// Log size on this node's disk above which writes are refused until a snapshot completes.
     pub log_bytes_max: u64,
-    /// Bytes of the log in this node's memory, past which writes are refused until a snapshot is
-    /// there.
+    /// Log size in this node's memory above which writes are refused until a snapshot completes.
     pub log_memory_bytes_max: u64,
-    /// Open connections of clients at this node. Those beyond wait to be accepted.
+    /// Open client connections per node. At the limit, the longest-idle one is closed.
     pub connections_max: u64,
-    /// Bytes of a request's target: path and query.
+    /// Size of a request's path and query.
     pub target_bytes_max: u64,
-    /// Bytes of a request's line and headers.
+    /// Size of the request line and headers.
     pub head_bytes_max: u64,
-    /// Headers of a request.
+    /// Headers per request.
     pub headers_max: u64,
-    /// Time for a request's line and headers to come, idle time before them included.
+    /// Timeout for the request line and headers, including idle time before them.
     pub head_ms_max: u64,
-    /// Time for which an answer may stand still because the client takes nothing.
+    /// Timeout for a response that the client has stopped reading.
     pub answer_stall_ms_max: u64,
-    /// Bytes of the body that founds a cluster.
+    /// Size of the bootstrap request body.
     pub init_bytes_max: u64,
-    /// Nodes of a cluster.
+    /// Nodes per cluster.
     pub nodes_max: u64,
-    /// Shards of a cluster that hold keys.
+    /// Data shards per cluster.
     pub shards_max: u64,
-    /// Replicas of a shard, at least, in a cluster of as many nodes.
+    /// Minimum replicas per shard, given that many nodes.
     pub replicas_min: u64,
-    /// Requests that wait for a snapshot of one shard.
+    /// Requests waiting for a snapshot, per shard.
     pub snapshot_askers_max: u64,
 }

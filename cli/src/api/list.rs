@@ -11,36 +11,37 @@ pub const PAGE_MAX: u32 = 1_000;
 /// A page of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListAnswer {
-    /// The keys, ascending as bytes.
+    /// The keys, in ascending byte order.
     pub items: Vec<ListItem>,
-    /// What to ask for the next page with. Without it there are no more keys.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// What each shard had applied as of this page. The counts of two shards have no order.
+    /// Each shard's revision as of this page. Revisions of different shards are not comparable.
     pub shards: Vec<ListedShard>,
 }
 
 /// A key in a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListItem {
-    /// The key, where it is text.
+    /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The base64url of the key, where it is not.
+    /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
-    /// The value, where it is wanted and text.
+    /// The value, if requested and UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The base64url of the value, where it is wanted and no text.
+    /// The value in base64url, if requested and not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
-    /// The type of what the key holds, where that is no plain value: `hash`, `list`, `set`, `stream`, `zset` or `MBbloom--`.
+    /// The key's type, unless it is a string: `hash`, `list`, `set`, `stream`, `zset` or
+    /// `MBbloom--`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
     /// The key's version.
     pub revision: Exact<u64>,
-    /// What is left of its time to live, in milliseconds.
+    /// The remaining TTL, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }
@@ -48,8 +49,8 @@ pub struct ListItem {
 /// A shard that a page comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListedShard {
-    /// Which one.
+    /// The shard ID.
     pub shard: u32,
-    /// Its count of mutations as of the page.
+    /// Its revision as of this page.
     pub applied: Exact<u64>,
 }

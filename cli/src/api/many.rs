@@ -19,12 +19,12 @@ pub const BATCH_PATH: &str = "/v1/batch";
 /// Maximum items of one request.
 pub const ITEMS_MAX: usize = 1_000;
 
-/// Which keys to read: either of the two.
+/// The keys to read. Give exactly one of the two fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("allOf" = one_of_each(&[&["keys", "keys64"]])))]
 pub struct MgetRequest {
-    /// The keys, if all are text.
+    /// The keys, if all are UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = ITEMS_MAX), inner(length(min = 1, max = KEY_BYTES_MAX)))]
     pub keys: Option<Vec<String>>,
@@ -34,7 +34,7 @@ pub struct MgetRequest {
     pub keys64: Option<Vec<String>>,
 }
 
-/// What to carry out. Operations on keys of one slot are carried out in order.
+/// A batch. Operations in the same slot run in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BatchRequest {
@@ -43,59 +43,59 @@ pub struct BatchRequest {
     pub ops: Vec<Op>,
 }
 
-/// What came of each item, in the order of the request.
+/// The result of each item, in request order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ManyAnswer {
-    /// What came of each.
+    /// The results.
     pub results: Vec<Item>,
 }
 
-/// What came of one item.
+/// The result of one item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Item {
-    /// The status that the same request alone would have got.
+    /// The HTTP status it would have had as a single request.
     pub status: u16,
-    /// What became of it.
+    /// Its outcome.
     pub outcome: ItemOutcome,
-    /// The shard's count of mutations as of this item, if it was carried out.
+    /// The shard's revision as of this item, if it was executed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<Exact<u64>>,
-    /// The shard of its key, if it was carried out.
+    /// The key's shard, if it was executed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// What came of it, if it was carried out.
+    /// The result, if it was executed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<OpResult>,
-    /// Why it was not carried out.
+    /// Why it was not executed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<ItemProblem>,
 }
 
-/// What became of one item.
+/// The outcome of one item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ItemOutcome {
-    /// It was carried out: a read was answered, a write took effect.
+    /// The read was served, or the write took effect.
     Applied,
-    /// It did certainly not take effect, and never will.
+    /// It did not take effect, and never will.
     NotApplied,
-    /// It may have taken effect, or may yet. Never said of a read.
+    /// It may have taken effect, or still may. Never used for reads.
     Unknown,
 }
 
-/// Why one item was not carried out.
+/// Why an item was not executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ItemProblem {
-    /// The kind of problem, for programs.
+    /// The machine-readable error code.
     pub code: String,
-    /// What happened this time.
+    /// Details of this occurrence.
     pub detail: String,
-    /// Whether to send it again.
+    /// Whether it can be retried.
     pub retry: Retry,
-    /// The key's revision, where a condition on it did not hold.
+    /// The key's revision, if its condition failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<Exact<u64>>,
-    /// When the key ends that is the reason, in milliseconds: a counter at its bound, with a time to live.
+    /// For a counter at its bound, the key's remaining TTL in milliseconds, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }

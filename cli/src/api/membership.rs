@@ -14,155 +14,154 @@ pub const REASON_BYTES_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinRequest {
-    /// Where the new node's peers reach it: `host:port`, as in its `--advertise-peer`.
+    /// The new node's peer address: `host:port`, as in its `--advertise-peer`.
     pub peer: String,
-    /// The node whose place it takes, if any.
+    /// The node it replaces, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u32>,
 }
 
-/// What would come of a request: the answer to each of them with `dry_run=true`, and where there is nothing
-/// to begin.
+/// The plan for a change. Returned with `dry_run=true`, or if there is nothing to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
-    /// The version of the cluster's map that it was made on. Sent with the request itself as `plan`, it
-    /// has the cluster refuse if anything has changed since.
+    /// The cluster map version it is based on. Send it as `plan` to have the change refused if the
+    /// cluster has changed since.
     pub version: u64,
-    /// The changes of shards' members, in the order in which they would begin.
+    /// Shard membership changes, in the order they would start.
     pub changes: Vec<PlannedChange>,
-    /// The shards that stand in the way. Some: the request is refused.
+    /// Shards that block the change. If there are any, it is refused.
     pub blocked: Vec<Blocked>,
-    /// What does not stand in the way, and should be known.
+    /// Warnings that do not block the change.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// What is so already. Some: there is nothing to begin, and that is no error.
+    /// Set if the change is already done or in progress, which is not an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub already: Option<Already>,
-    /// What would work instead, where it is refused.
+    /// A suggested alternative, if the change is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
 }
 
-/// What is asked for is so already, or on its way.
+/// The requested change is already done or in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Already {
-    /// What is so.
+    /// The current state.
     pub why: String,
-    /// The operation that has brought it about, or is about to. Null: none that is remembered.
+    /// The operation responsible. Null if none is on record.
     pub operation: Option<Operation>,
 }
 
-/// A change of a shard's members that would be made.
+/// A planned change of a shard's membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedChange {
     /// The shard.
     pub shard: u32,
-    /// The nodes whose replicas vote before it.
+    /// The voters before the change.
     pub from: Vec<u32>,
-    /// Those whose replicas vote after it.
+    /// The voters after the change.
     pub to: Vec<u32>,
-    /// How many of the latter can be reached now.
+    /// How many of the resulting voters are reachable now.
     pub reachable: u32,
-    /// How many of the latter the shard can lose and still serve.
+    /// How many of the resulting voters can fail without losing quorum.
     pub can_lose: u32,
-    /// Bytes that new replicas are sent.
+    /// Bytes to send to new replicas.
     #[serde(default)]
     pub bytes: u64,
 }
 
-/// A shard that stands in the way of a request.
+/// A shard that blocks a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Blocked {
     /// The shard.
     pub shard: u32,
-    /// Why, and what would help.
+    /// The reason and remedy.
     pub why: String,
 }
 
-/// The problem `unsafe-change`, which has the whole plan with it.
+/// The `unsafe-change` error, with the full plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unsafe {
-    /// What any problem says.
+    /// The standard error fields.
     #[serde(flatten)]
     pub problem: Problem,
-    /// The plan that is refused.
+    /// The refused plan.
     pub plan: Plan,
 }
 
-/// The answer to `GET /v1/operations`: what operators asked for of late.
+/// The response to `GET /v1/operations`: recent administrative operations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Operations {
-    /// The latest last.
+    /// Oldest first.
     pub operations: Vec<Operation>,
 }
 
-/// Something that an operator asked of the cluster, and how far it has come.
+/// An administrative operation and its progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Operation {
-    /// Its number: the version of the cluster's map that it began with.
+    /// Its ID: the cluster map version at which it started.
     pub id: u64,
-    /// What was asked for.
+    /// The type of operation.
     pub kind: Kind,
-    /// The node that it is about; a new one by the id that it was given. Null: all of them.
+    /// The target node; for a new node, its assigned ID. Null if cluster-wide.
     pub node: Option<u32>,
-    /// The node whose place the new one takes.
+    /// The node being replaced.
     pub replaces: Option<u32>,
-    /// Where the new node's peers reach it.
+    /// The new node's peer address.
     pub peer: Option<String>,
     /// The address that the request came from.
     pub by: String,
-    /// What the operator gave as the reason.
+    /// The operator's reason.
     pub reason: Option<String>,
     /// When it began, in Unix milliseconds.
     pub begun_ms: u64,
     /// When it ended, in Unix milliseconds.
     pub ended_ms: Option<u64>,
-    /// Whether it goes on.
+    /// Its state.
     pub state: State,
     /// Why it failed, if it did.
     pub failed: Option<String>,
-    /// Changes of shards' members that were made while it went on.
+    /// Shard membership changes made while it ran.
     pub changes_made: u32,
-    /// Such changes that are still to come, for this and all others that go on.
+    /// Membership changes remaining, for all running operations.
     pub changes_left: u32,
-    /// Bytes that new replicas are still to be sent, for this and all others that go on.
+    /// Bytes left to send to new replicas, for all running operations.
     #[serde(default)]
     pub bytes_left: u64,
-    /// What it waits for, if it does not get on.
+    /// What it is waiting for, if stalled.
     pub waits_for: Option<String>,
-    /// Of a drain: what should be known before the node is stopped.
+    /// For a drain, warnings to read before stopping the node.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
 
-/// What operators can ask for.
+/// The type of an administrative operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// A new node joins.
+    /// Add a node.
     Add,
-    /// A new node takes the place of another.
+    /// Replace a node with a new one.
     Replace,
-    /// A node goes, once its replicas are elsewhere.
+    /// Move a node's replicas away and remove it.
     Remove,
-    /// A node leads nothing and gets no more replicas.
+    /// Move leadership off a node and give it no new replicas.
     Drain,
-    /// A node leads and gets replicas again.
+    /// Return a drained node to service.
     Undrain,
-    /// No more changes of shards' members begin.
+    /// Pause replica moves.
     Pause,
-    /// They begin again.
+    /// Resume replica moves.
     Resume,
 }
 
-/// How an operation stands.
+/// The state of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// It goes on.
+    /// In progress.
     Running,
-    /// It has come to its end.
+    /// Completed.
     Done,
-    /// It was given up, and the cluster is as it was before.
+    /// Aborted, leaving the cluster as it was.
     Failed,
 }

@@ -12,7 +12,7 @@ use super::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION, one_field, one_of_ea
 use super::ttl::Ttl;
 use super::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// One operation, under its name: `{"put": {"key": "a", "value": "1"}}`.
+/// One operation, keyed by its name: `{"put": {"key": "a", "value": "1"}}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(transform = one_field)]
@@ -23,7 +23,7 @@ pub enum Op {
     Put(PutOp),
     /// Removes a key.
     Delete(DeleteOp),
-    /// Adds to a number.
+    /// Increments a counter.
     Incr(IncrOp),
 }
 
@@ -83,112 +83,112 @@ pub(crate) fn named(key: Option<&String>, key64: Option<&String>) -> Option<Vec<
     }
 }
 
-/// Which key to read.
+/// The key to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("allOf" = one_of_each(&[&["key", "key64"]])))]
 pub struct GetOp {
-    /// The key, where it is text.
+    /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = KEY_BYTES_MAX))]
     pub key: Option<String>,
-    /// The base64url of the key, where it is not.
+    /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = BASE64URL))]
     pub key64: Option<String>,
 }
 
-/// What to store where.
+/// The key and value to store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("allOf" = one_of_each(&[&["key", "key64"], &["value", "value64"]])))]
 pub struct PutOp {
-    /// The key, where it is text.
+    /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = KEY_BYTES_MAX))]
     pub key: Option<String>,
-    /// The base64url of the key, where it is not.
+    /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = BASE64URL))]
     pub key64: Option<String>,
-    /// The value, where it is text.
+    /// The value, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = VALUE_BYTES_MAX))]
     pub value: Option<String>,
-    /// The base64url of the value, where it is not.
+    /// The value in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = BASE64URL_OR_NONE))]
     pub value64: Option<String>,
-    /// How long the key lives, such as `60s`; without it, for ever.
+    /// The TTL, such as `60s`. Default: no expiry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = DURATION))]
     pub ttl: Option<String>,
-    /// What must hold for the key. Not in a transaction, which has conditions of its own.
+    /// A precondition on the key. Not allowed in a transaction, which has its own conditions.
     #[serde(default, rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Must>,
 }
 
-/// Which key to remove.
+/// The key to delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("allOf" = one_of_each(&[&["key", "key64"]])))]
 pub struct DeleteOp {
-    /// The key, where it is text.
+    /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = KEY_BYTES_MAX))]
     pub key: Option<String>,
-    /// The base64url of the key, where it is not.
+    /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = BASE64URL))]
     pub key64: Option<String>,
-    /// What must hold for the key. Not in a transaction, which has conditions of its own.
+    /// A precondition on the key. Not allowed in a transaction, which has its own conditions.
     #[serde(default, rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Must>,
 }
 
-/// What to add where. The fields mean what they do in `POST /v1/incr/{key}`.
+/// An increment, with the same fields as `POST /v1/incr/{key}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("allOf" = one_of_each(&[&["key", "key64"]])))]
 pub struct IncrOp {
-    /// The key, where it is text.
+    /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = KEY_BYTES_MAX))]
     pub key: Option<String>,
-    /// The base64url of the key, where it is not.
+    /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = BASE64URL))]
     pub key64: Option<String>,
-    /// What is added. Default: 1.
+    /// The amount to add. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Exact<i64>>,
-    /// What it is added to where there is no such key. Default: 0.
+    /// The initial value if the key does not exist. Default: 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial: Option<Exact<i64>>,
-    /// The sum must not be less.
+    /// The minimum allowed result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min: Option<Exact<i64>>,
-    /// The sum must not be more.
+    /// The maximum allowed result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<Exact<i64>>,
-    /// How long a key that this creates lives, such as `60s`.
+    /// The TTL if the key is created, such as `60s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = DURATION))]
     pub ttl: Option<String>,
-    /// Whether `ttl` counts anew for a key that is there, too.
+    /// Whether `ttl` also applies to an existing key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renew_ttl: bool,
-    /// What must hold for the key. Not in a transaction, which has conditions of its own.
+    /// A precondition on the key. Not allowed in a transaction, which has its own conditions.
     #[serde(default, rename = "if", skip_serializing_if = "Option::is_none")]
     pub condition: Option<Must>,
 }
 
-/// What must hold for a key before it is changed: one of the two.
+/// A precondition on a key. Give exactly one of the two fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("allOf" = one_of_each(&[&["exists", "revision"]])))]
 pub struct Must {
-    /// Whether there must be such a key, or must not.
+    /// Whether the key must exist or must not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exists: Option<bool>,
     /// The revision that the key must have.
@@ -196,7 +196,7 @@ pub struct Must {
     pub revision: Option<Exact<u64>>,
 }
 
-/// What came of an operation that was carried out, under its name.
+/// The result of an executed operation, keyed by its name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(transform = one_field)]
@@ -205,60 +205,60 @@ pub enum OpResult {
     Get(GetResult),
     /// The value was stored.
     Put(PutResult),
-    /// There is no such key any more.
+    /// The key no longer exists.
     Delete(DeleteResult),
-    /// The sum was stored.
+    /// The counter was incremented.
     Incr(IncrResult),
 }
 
-/// What a key holds.
+/// The result of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetResult {
-    /// Whether there is such a key. Without it there is nothing else.
+    /// Whether the key exists. If not, the other fields are absent.
     pub found: bool,
-    /// The value, where it is text.
+    /// The value, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The base64url of the value, where it is not.
+    /// The value in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value64: Option<String>,
     /// The key's version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Exact<u64>>,
-    /// What is left of its time to live, in milliseconds.
+    /// The remaining TTL, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }
 
-/// A value that was stored.
+/// The result of a put.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PutResult {
-    /// Whether there was no such key before.
+    /// Whether the key was created.
     pub created: bool,
     /// The key's version.
     pub revision: Exact<u64>,
-    /// What is left of its time to live, in milliseconds.
+    /// The remaining TTL, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }
 
-/// A key that is gone.
+/// The result of a delete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeleteResult {
-    /// Whether it was there before.
+    /// Whether the key existed.
     pub existed: bool,
 }
 
-/// A number that was counted.
+/// The result of an increment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IncrResult {
-    /// The sum, which is the key's value now.
+    /// The new value.
     pub value: Exact<i64>,
-    /// Whether there was no such key before.
+    /// Whether the key was created.
     pub created: bool,
     /// The key's version.
     pub revision: Exact<u64>,
-    /// What is left of its time to live, in milliseconds.
+    /// The remaining TTL, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }

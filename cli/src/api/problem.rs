@@ -62,58 +62,58 @@ pub mod code {
     pub const OUTCOME_UNKNOWN: &str = "outcome-unknown";
 }
 
-/// Why a request has no other answer.
+/// An error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
-    /// The kind of problem, for programs.
+    /// The machine-readable error code.
     pub code: String,
-    /// The kind of problem, for people.
+    /// A human-readable summary.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// What happened this time.
+    /// Details of this occurrence.
     pub detail: String,
-    /// What became of the request.
+    /// The outcome of the request.
     pub outcome: Outcome,
-    /// Whether to send it again.
+    /// Whether it can be retried.
     pub retry: Retry,
-    /// What to do next.
+    /// The suggested next step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// The leader of the key's shard, where one is known.
+    /// The leader of the key's shard, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<Leader>,
-    /// When the key ends that is the reason, in milliseconds: a counter at its bound, with a time to live.
+    /// For a counter at its bound, the key's remaining TTL in milliseconds, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }
 
-/// What became of a request that was not answered as asked.
+/// The outcome of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It did certainly not take effect, and never will.
+    /// It did not take effect, and never will.
     NotApplied,
-    /// It may have taken effect, or may yet.
+    /// It may have taken effect, or still may.
     Unknown,
 }
 
-/// Whether the same request may be sent again.
+/// Whether the request can be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Retry {
-    /// It may: nothing happened yet.
+    /// Safe to retry: nothing was applied.
     Safe,
-    /// It would fail alike, or do twice what should happen once.
+    /// A retry would fail again, or could apply the request twice.
     Never,
 }
 
-/// Where a shard's leader is.
+/// A shard's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Leader {
     /// The node's id.
     pub id: u32,
-    /// Where clients reach it, once it has said so.
+    /// Its client address, once advertised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
 }

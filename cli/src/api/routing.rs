@@ -3,24 +3,24 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The answer to `GET /v1/routing`: what one node goes by, told without asking anyone. A hint: the
-/// shards themselves decide, and refuse who was led astray.
+/// The response to `GET /v1/routing`: one node's local routing table. It is only a hint: shards
+/// reject misrouted requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Routing {
-    /// The cluster, in hexadecimal. `None`: the node belongs to none yet.
+    /// The cluster ID, in hexadecimal. Null if the node is uninitialised.
     pub cluster: Option<String>,
-    /// The version of the slot map. An answer with a higher `Steadfast-Map-Epoch` says that it has
+    /// The version of the slot map. A higher `Steadfast-Map-Epoch` in a response means it has
     /// changed.
     pub map_epoch: u64,
-    /// Milliseconds since the leader that keeps the map was last heard of; `None`: none is known.
+    /// Milliseconds since the last contact with the map's leader. Null if unknown.
     pub age_ms: Option<u64>,
-    /// The nodes that have said where clients reach them, by id.
+    /// The nodes that have advertised a client address, by id.
     pub nodes: Vec<Node>,
-    /// The shards that own slots, by id. Empty while the cluster is being founded.
+    /// The shards that own slots, by id. Empty during bootstrap.
     pub shards: Vec<Shard>,
 }
 
-/// Where clients reach a node.
+/// A node's client address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {
     /// Its id.
@@ -29,17 +29,17 @@ pub struct Node {
     pub http: String,
 }
 
-/// The way to a shard.
+/// Routing information for a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Shard {
     /// Its id.
     pub id: u32,
-    /// The slots that it owns: ranges, first and last, both included.
+    /// The slots it owns, as inclusive ranges.
     pub slots: Vec<(u16, u16)>,
-    /// The nodes that keep its replicas. The first should lead.
+    /// The nodes that host its replicas. The first is the preferred leader.
     pub replicas: Vec<u32>,
-    /// The node that leads it. `None`: none is known, or the asked node has no replica of it.
+    /// Its leader. Null if unknown, or if the responding node has no replica of it.
     pub leader: Option<u32>,
-    /// Milliseconds since that leader was last heard of.
+    /// Milliseconds since the last contact with that leader.
     pub age_ms: Option<u64>,
 }

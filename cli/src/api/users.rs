@@ -8,33 +8,33 @@ use serde::{Deserialize, Serialize};
 
 use super::schema::DURATION;
 
-/// The body of `PUT /v1/roles/{name}`. A prefix may end with `*`; that alone is all keys.
+/// The body of `PUT /v1/roles/{name}`. A prefix may end with `*`; `*` alone matches all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RoleRequest {
-    /// Whether it allows everything. Not with any other field.
+    /// Whether it allows everything. Excludes all other fields.
     pub admin: bool,
     /// Prefixes of keys that may be read.
     pub read: Vec<String>,
     /// Prefixes of keys that may be written and read.
     pub write: Vec<String>,
-    /// Prefixes of keys whose changes may be followed.
+    /// Prefixes of keys that may be watched.
     pub watch: Vec<String>,
     /// Prefixes of channels that may be published and subscribed to.
     pub channels: Vec<String>,
-    /// By which commands, as in `+@string` or `-@scripting`. None: by all.
+    /// Command rules, such as `+@string` or `-@scripting`. Default: all commands.
     pub commands: Vec<String>,
 }
 
-/// The body of `POST /v1/users/{name}`. What it leaves out stays as it is.
+/// The body of `POST /v1/users/{name}`. Omitted fields are unchanged.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserRequest {
     /// All its roles.
     pub roles: Option<Vec<String>>,
-    /// Its password, in place of any other.
+    /// The new password, replacing any others.
     pub password: Option<String>,
-    /// Whether it may log in. A new user may.
+    /// Whether the user may log in. True for a new user.
     pub enabled: Option<bool>,
 }
 
@@ -42,25 +42,25 @@ pub struct UserRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// How long it is valid, such as `90d`. None: until it is revoked.
+    /// Its lifetime, such as `90d`. Default: until revoked.
     #[schemars(regex(pattern = DURATION))]
     pub ttl: Option<String>,
-    /// How long the token that it replaces stays valid. None: the name must be new.
+    /// How long the replaced token stays valid. If absent, the name must be new.
     #[schemars(regex(pattern = DURATION))]
     pub overlap: Option<String>,
 }
 
-/// A new token. No node can show it again.
+/// A new token. It cannot be retrieved again.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewToken {
     /// The secret.
     pub token: String,
 }
 
-/// The answer to `GET /v1/users`, and to changes of users and roles.
+/// The response to `GET /v1/users`, and to changes of users and roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UsersView {
-    /// Whether the node has a token. If not, who does not log in may do everything.
+    /// Whether the node has a token. If not, unauthenticated clients have full access.
     pub login_required: bool,
     /// The users, by name.
     pub users: BTreeMap<String, UserView>,
@@ -75,7 +75,7 @@ pub struct UserView {
     pub enabled: bool,
     /// Its roles.
     pub roles: Vec<String>,
-    /// What `ACL SETUSER` has granted it besides.
+    /// Additional grants from `ACL SETUSER`.
     pub own: GrantView,
     /// Whether it has a password.
     pub has_password: bool,
@@ -88,24 +88,24 @@ pub struct UserView {
 pub struct TokenView {
     /// Its name.
     pub name: String,
-    /// How long it is still valid. 0: it has expired. None: until it is revoked.
+    /// Its remaining lifetime. 0 if expired; null if valid until revoked.
     pub expires_in_ms: Option<u64>,
 }
 
 /// What a role allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GrantView {
-    /// Whether that is everything.
+    /// Whether it allows everything.
     pub admin: bool,
     /// Keys that may be read.
     pub read: Vec<String>,
     /// Keys that may be written and read.
     pub write: Vec<String>,
-    /// Keys whose changes may be followed.
+    /// Keys that may be watched.
     pub watch: Vec<String>,
     /// Channels that may be published and subscribed to.
     pub channels: Vec<String>,
-    /// By which commands. The last rule that names a command decides.
+    /// Command rules. The last matching rule wins.
     pub commands: Vec<String>,
 }
 

@@ -41,13 +41,13 @@ pub struct WatchEvent {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum WatchEventKind {
-    /// A key was created, or its content or time to live changed.
+    /// A key was created, or its value or TTL changed.
     Put,
     /// A key was deleted.
     Delete,
-    /// A key's time to live ran out.
+    /// A key expired.
     Expired,
-    /// A key was removed to make room.
+    /// A key was evicted.
     Evicted,
     /// Changes of a shard may be missing here. Read the keys again.
     Gap,

@@ -14,7 +14,7 @@ pub(super) const LIST: Route = Route {
     label: "cluster",
     need: Need::Admin,
     name: "namespaces",
-    summary: "The key prefixes that have settings of their own.",
+    summary: "Lists namespaces: key prefixes with their own settings.",
     parameters: &[],
     body: Body::None,
     answers: &[(
@@ -41,7 +41,7 @@ pub(super) const DELETE: Route = Route {
     method: "DELETE",
     handler: Handler::Call(namespaces::delete),
     name: "deleteNamespace",
-    summary: "Deletes a namespace; its keys stay.",
+    summary: "Deletes a namespace, but keeps its keys.",
     body: Body::None,
     ..SET
 };

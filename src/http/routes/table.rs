@@ -27,27 +27,30 @@ use crate::http::events::{channels, watch};
 use crate::http::{App, bulk, kv, list, many};
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
-const REDIRECT: (u16, &str, Answer) = (307, "Another node leads: ask at Location.", Answer::Empty);
+const REDIRECT: (u16, &str, Answer) =
+    (307, "Redirect to the leader, given in Location.", Answer::Empty);
 const READS: &[(u16, &str, Answer)] = &[
     (200, "The value.", Answer::Bytes),
     (304, "The client has this version.", Answer::Empty),
     REDIRECT,
 ];
 const HEADS: &[(u16, &str, Answer)] = &[
-    (200, "The key is there.", Answer::Empty),
+    (200, "The key exists.", Answer::Empty),
     (304, "The client has this version.", Answer::Empty),
     REDIRECT,
 ];
 const STORES: &[(u16, &str, Answer)] =
     &[(200, "Replaced.", Answer::Empty), (201, "Created.", Answer::Empty), REDIRECT];
-const REMOVES: &[(u16, &str, Answer)] =
-    &[(204, "It is not there, now. Steadfast-Existed: whether it was.", Answer::Empty), REDIRECT];
+const REMOVES: &[(u16, &str, Answer)] = &[
+    (204, "The key no longer exists. Steadfast-Existed says whether it did.", Answer::Empty),
+    REDIRECT,
+];
 const READ_PROBLEMS: &[u16] = &[400, 404, 412, 421, 503];
 const WRITE_PROBLEMS: &[u16] = &[400, 403, 408, 412, 413, 415, 421, 503, 504, 507];
 
 const MANY: &[(u16, &str, Answer)] = &[(
     200,
-    "What came of each, failures included.",
+    "The result of each item, including failures.",
     Answer::Json(SchemaGenerator::subschema_for::<ManyAnswer>),
 )];
 
@@ -127,12 +130,12 @@ const fn change(
         answers: &[
             (
                 200,
-                "Nothing has begun. `dry_run`: what would be done. `already`: it is so, or on its way.",
+                "Nothing was started: a `dry_run` plan, or `already` done or in progress.",
                 Answer::Json(SchemaGenerator::subschema_for::<Plan>),
             ),
             (
                 202,
-                "It has begun. Location: how far it is.",
+                "Started. Location has the operation's progress.",
                 Answer::Json(SchemaGenerator::subschema_for::<Operation>),
             ),
         ],
@@ -200,11 +203,15 @@ const INCREMENT: Route = Route {
     label: "incr",
     need: Need::Write,
     name: "increment",
-    summary: "Adds to the number under a key.",
+    summary: "Increments a counter.",
     parameters: &["key", "timeout", "if_match", "if_absent", "route"],
     body: Body::Json(SchemaGenerator::subschema_for::<IncrRequest>),
     answers: &[
-        (200, "The sum is stored.", Answer::Json(SchemaGenerator::subschema_for::<IncrAnswer>)),
+        (
+            200,
+            "The counter was incremented.",
+            Answer::Json(SchemaGenerator::subschema_for::<IncrAnswer>),
+        ),
         REDIRECT,
     ],
     problems: &[400, 403, 408, 409, 412, 413, 415, 421, 503, 504, 507],
@@ -236,7 +243,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         ..key(
             "PUT",
             "put64",
-            "Stores the body under a key that no path carries.",
+            "Stores the body under a base64url key.",
             &["key64", "ttl", "timeout", "if_match", "if_absent", "route"],
             Body::Bytes,
             Handler::Call(kv::put),
@@ -247,7 +254,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         ..key(
             "DELETE",
             "delete64",
-            "Removes a key that no path carries.",
+            "Removes a base64url key.",
             &["key64", "timeout", "if_match", "route"],
             Body::None,
             Handler::Call(kv::delete),
@@ -260,7 +267,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "list",
         need: Need::Read,
         name: "list",
-        summary: "Lists keys in order over all shards, a page at a time.",
+        summary: "Lists keys in order across all shards, a page at a time.",
         parameters: &[
             "prefix", "prefix64", "start", "start64", "cursor", "limit", "values", "timeout",
         ],
@@ -275,7 +282,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "watch",
         need: Need::Watch,
         name: "watch",
-        summary: "Streams the changes of keys, from now on or after a position.",
+        summary: "Streams key changes, from now or after a position.",
         parameters: &["prefix", "prefix64", "after", "last_event_id", "timeout"],
         body: Body::None,
         answers: &[(200, "Events.", Answer::Events(SchemaGenerator::subschema_for::<WatchEvent>))],
@@ -293,7 +300,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         body: Body::Bytes,
         answers: &[(
             200,
-            "It is sent.",
+            "The message was published.",
             Answer::Json(SchemaGenerator::subschema_for::<PublishAnswer>),
         )],
         problems: &[400, 403, 408, 413, 415, 503],
@@ -305,7 +312,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "subscribe",
         need: Need::Channel,
         name: "subscribe",
-        summary: "Streams the messages of channels from now on, at most once.",
+        summary: "Streams new channel messages, at most once.",
         parameters: &["channels", "patterns"],
         body: Body::None,
         answers: &[(
@@ -319,7 +326,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
     Route {
         path: "/v1/incr",
         name: "increment64",
-        summary: "Adds to the number under a key that no path carries.",
+        summary: "Increments a counter under a base64url key.",
         parameters: &["key64", "timeout", "if_match", "if_absent", "route"],
         ..INCREMENT
     },
@@ -330,11 +337,11 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "txn",
         need: Need::Write,
         name: "transact",
-        summary: "Carries out several operations in one slot, all or none.",
+        summary: "Runs an atomic transaction in one slot.",
         parameters: &["timeout", "route"],
         body: Body::Json(SchemaGenerator::subschema_for::<TxnRequest>),
         answers: &[
-            (200, "It was carried out.", Answer::Json(SchemaGenerator::subschema_for::<TxnAnswer>)),
+            (200, "It was executed.", Answer::Json(SchemaGenerator::subschema_for::<TxnAnswer>)),
             REDIRECT,
         ],
         problems: &[400, 403, 408, 409, 413, 415, 421, 422, 503, 504, 507],
@@ -346,13 +353,13 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "command",
         need: Need::Write,
         name: "command",
-        summary: "Carries out any operation on data, in the words of its command.",
+        summary: "Runs any Redis data command.",
         parameters: &["consistency", "max_staleness", "min_revision", "timeout", "route"],
         body: Body::Json(SchemaGenerator::subschema_for::<CommandRequest>),
         answers: &[
             (
                 200,
-                "It was carried out.",
+                "It was executed.",
                 Answer::Json(SchemaGenerator::subschema_for::<CommandAnswer>),
             ),
             REDIRECT,
@@ -366,7 +373,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "mget",
         need: Need::Read,
         name: "mget",
-        summary: "Reads many keys, each by itself.",
+        summary: "Reads multiple keys independently.",
         parameters: &["consistency", "max_staleness", "timeout", "route_many"],
         body: Body::Json(SchemaGenerator::subschema_for::<MgetRequest>),
         answers: MANY,
@@ -379,7 +386,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "batch",
         need: Need::Write,
         name: "batch",
-        summary: "Carries out many operations, each by itself.",
+        summary: "Runs multiple independent operations.",
         parameters: &["timeout", "route_many"],
         body: Body::Json(SchemaGenerator::subschema_for::<BatchRequest>),
         answers: MANY,
@@ -392,10 +399,10 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "export",
         need: Need::Read,
         name: "export",
-        summary: "Streams keys with their values, a line of JSON each.",
+        summary: "Streams keys and their values as JSON lines.",
         parameters: &["prefix", "export_cursor", "consistency", "max_staleness", "timeout"],
         body: Body::None,
-        answers: &[(200, "A manifest, keys, and an end mark.", Answer::Lines)],
+        answers: &[(200, "A manifest, keys, and an end marker.", Answer::Lines)],
         problems: &[400, 503],
     },
     Route {
@@ -405,7 +412,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "import",
         need: Need::Write,
         name: "import",
-        summary: "Stores the keys of an export.",
+        summary: "Imports the keys of an export.",
         parameters: &["first_line", "only_absent", "timeout"],
         body: Body::Lines,
         answers: &[(
@@ -422,12 +429,16 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "cluster",
         need: Need::Admin,
         name: "init",
-        summary: "Founds a cluster, or says that it is founded.",
+        summary: "Bootstraps a cluster. Idempotent.",
         parameters: &["timeout"],
         body: Body::Json(SchemaGenerator::subschema_for::<InitRequest>),
         answers: &[
-            (200, "Founded before.", Answer::Json(SchemaGenerator::subschema_for::<InitAnswer>)),
-            (201, "Founded now.", Answer::Json(SchemaGenerator::subschema_for::<InitAnswer>)),
+            (
+                200,
+                "Already bootstrapped.",
+                Answer::Json(SchemaGenerator::subschema_for::<InitAnswer>),
+            ),
+            (201, "Bootstrapped.", Answer::Json(SchemaGenerator::subschema_for::<InitAnswer>)),
         ],
         problems: &[400, 403, 408, 409, 413, 415, 503, 504],
     },
@@ -435,7 +446,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "/v1/cluster",
         "cluster",
         "cluster",
-        "What the node knows of the cluster.",
+        "This node's view of the cluster.",
         control::cluster,
         &[(200, "Its view.", Answer::Json(SchemaGenerator::subschema_for::<ClusterView>))],
     ),
@@ -443,7 +454,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "/v1/cluster/nodes",
         "cluster",
         "nodes",
-        "What the node knows of every node: zone, version, replicas, disk.",
+        "This node's view of every node: zone, version, replicas, disk.",
         control::nodes,
         &[(200, "Its view.", Answer::Json(SchemaGenerator::subschema_for::<NodesView>))],
     ),
@@ -451,7 +462,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "/v1/cluster/shards",
         "cluster",
         "shards",
-        "What the node knows of every shard: its leader, and each replica by the word of its node.",
+        "This node's view of every shard: its leader, and each replica's reported state.",
         control::shards,
         &[(200, "Its view.", Answer::Json(SchemaGenerator::subschema_for::<ShardsView>))],
     ),
@@ -459,7 +470,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "/v1/routing",
         "node",
         "routing",
-        "Where keys are and who leads them.",
+        "The routing table: slots, shards and leaders.",
         control::routing,
         &[(200, "The table.", Answer::Json(SchemaGenerator::subschema_for::<Routing>))],
     ),
@@ -467,17 +478,17 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "/v1/limits",
         "node",
         "limits",
-        "The bounds that a client can meet.",
+        "The limits that apply to clients.",
         control::limits,
-        &[(200, "The bounds.", Answer::Json(SchemaGenerator::subschema_for::<Limits>))],
+        &[(200, "The limits.", Answer::Json(SchemaGenerator::subschema_for::<Limits>))],
     ),
     view(
         "/v1/cache",
         "cluster",
         "cache",
-        "How well the cluster does as a cache, as far as this node knows.",
+        "This node's cache statistics.",
         cache::show,
-        &[(200, "The counts.", Answer::Json(SchemaGenerator::subschema_for::<CacheView>))],
+        &[(200, "The statistics.", Answer::Json(SchemaGenerator::subschema_for::<CacheView>))],
     ),
     Route {
         method: "GET",
@@ -486,7 +497,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "cluster",
         need: Need::Admin,
         name: "topKeys",
-        summary: "Which keys of the shards that this node leads are largest, or used most.",
+        summary: "The largest or most used keys in the shards this node leads.",
         parameters: &["by", "limit"],
         body: Body::None,
         answers: &[(200, "The keys.", Answer::Json(SchemaGenerator::subschema_for::<TopKeys>))],
@@ -496,7 +507,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "/v1/eviction",
         "cluster",
         "eviction",
-        "Which keys go when a node is full.",
+        "The eviction policy.",
         cache::show_eviction,
         &[(200, "The policy.", Answer::Json(SchemaGenerator::subschema_for::<Eviction>))],
     ),
@@ -507,12 +518,12 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "cluster",
         need: Need::Admin,
         name: "setEviction",
-        summary: "Says which keys go when a node is full.",
+        summary: "Sets the eviction policy.",
         parameters: &["timeout"],
         body: Body::Json(SchemaGenerator::subschema_for::<Eviction>),
         answers: &[(
             200,
-            "It is in force.",
+            "The policy is in effect.",
             Answer::Json(SchemaGenerator::subschema_for::<Eviction>),
         )],
         problems: &[400, 403, 408, 413, 415, 503, 504],
@@ -535,7 +546,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "cluster",
         need: Need::Admin,
         name: "hash",
-        summary: "The hash of the replica's state at this node.",
+        summary: "The hash of the local replica's state.",
         parameters: &["shard"],
         body: Body::None,
         answers: &[(200, "The hash.", Answer::Json(SchemaGenerator::subschema_for::<ShardHash>))],
@@ -548,12 +559,12 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "cluster",
         need: Need::Admin,
         name: "transferLeader",
-        summary: "Has a node lead the shard.",
+        summary: "Transfers a shard's leadership.",
         parameters: &["shard", "timeout"],
         body: Body::Json(SchemaGenerator::subschema_for::<TransferRequest>),
         answers: &[(
             200,
-            "It leads.",
+            "The node is the leader.",
             Answer::Json(SchemaGenerator::subschema_for::<TransferAnswer>),
         )],
         problems: &[400, 403, 404, 408, 409, 413, 415, 503, 504],
@@ -565,12 +576,12 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "cluster",
         need: Need::Admin,
         name: "snapshot",
-        summary: "Takes a snapshot of the replica at this node.",
+        summary: "Snapshots the local replica.",
         parameters: &["shard", "timeout"],
         body: Body::None,
         answers: &[(
             200,
-            "It is durable.",
+            "The snapshot is durable.",
             Answer::Json(SchemaGenerator::subschema_for::<SnapshotAnswer>),
         )],
         problems: &[400, 403, 404, 408, 413, 503, 504],
@@ -581,7 +592,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
             "/livez",
             "node",
             "livez",
-            "Whether the process lives.",
+            "Liveness probe.",
             control::livez,
             &[(200, "It does.", Answer::Text)],
         )
@@ -593,9 +604,9 @@ pub(in crate::http) const ROUTES: &[Route] = &[
             "/readyz",
             "node",
             "readyz",
-            "Whether requests should be sent here.",
+            "Readiness probe.",
             control::readyz,
-            &[(200, "They should.", Answer::Text)],
+            &[(200, "The node is ready.", Answer::Text)],
         )
     },
     Route {
@@ -608,7 +619,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         summary: "Metrics.",
         parameters: &[],
         body: Body::None,
-        answers: &[(200, "Text, in the format that is asked for.", Answer::Metrics)],
+        answers: &[(200, "Text in the requested format.", Answer::Metrics)],
         problems: &[],
     },
     view(
@@ -629,7 +640,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         ..change_all(
             "/v1/cluster/nodes",
             "addNode",
-            "Takes a new node in, or has it replace another.",
+            "Adds or replaces a node.",
             Handler::Call(membership::join),
         )
     },
@@ -637,33 +648,33 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         "DELETE",
         "/v1/cluster/nodes/{id}",
         "removeNode",
-        "Takes a node out.",
+        "Removes a node.",
         Handler::Call(membership::remove),
     ),
     change(
         "POST",
         "/v1/cluster/nodes/{id}/drain",
         "drainNode",
-        "Has a node lead nothing and get no more replicas.",
+        "Moves leadership off a node and gives it no new replicas.",
         Handler::Call(membership::drain),
     ),
     change(
         "POST",
         "/v1/cluster/nodes/{id}/undrain",
         "undrainNode",
-        "Takes a drain back.",
+        "Returns a drained node to service.",
         Handler::Call(membership::undrain),
     ),
     change_all(
         "/v1/placement/pause",
         "pausePlacement",
-        "Begins no more moves of replicas.",
+        "Pauses replica moves.",
         Handler::Call(membership::pause),
     ),
     change_all(
         "/v1/placement/resume",
         "resumePlacement",
-        "Goes on with them.",
+        "Resumes replica moves.",
         Handler::Call(membership::resume),
     ),
     Route {
@@ -672,13 +683,9 @@ pub(in crate::http) const ROUTES: &[Route] = &[
             "/v1/operations",
             "cluster",
             "operations",
-            "What operators asked of the cluster of late.",
+            "Recent administrative operations.",
             membership::operations,
-            &[(
-                200,
-                "The latest last.",
-                Answer::Json(SchemaGenerator::subschema_for::<Operations>),
-            )],
+            &[(200, "Oldest first.", Answer::Json(SchemaGenerator::subschema_for::<Operations>))],
         )
     },
     Route {
@@ -688,7 +695,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         label: "cluster",
         need: Need::Login,
         name: "operation",
-        summary: "How far an operation is.",
+        summary: "An operation's progress.",
         parameters: &["operation"],
         body: Body::None,
         answers: &[(
@@ -735,7 +742,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
             "POST",
             "/v1/users/{name}/tokens/{token}",
             "createToken",
-            "Makes a token.",
+            "Creates a token.",
             Handler::Call(users::create_token),
         )
     },
@@ -745,7 +752,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
             "DELETE",
             "/v1/users/{name}/tokens/{token}",
             "revokeToken",
-            "Ends a token.",
+            "Revokes a token.",
             Handler::Call(users::delete),
         )
     },
