@@ -71,7 +71,7 @@ pub(crate) const CASES: [Case; 23] = [
     Case { name: "http-put", about: "writes, 64 clients, each key at its leader", ..HTTP },
     Case {
         name: "http-put-half",
-        about: "the same, with half as many requests due as http-put had answered",
+        about: "the same, at a fixed rate of half the throughput of http-put",
         half_of: Some("http-put"),
         ..HTTP
     },
@@ -109,7 +109,7 @@ pub(crate) const CASES: [Case; 23] = [
     },
     Case {
         name: "redis-mixed",
-        about: "95 % GET and 5 % SET by Zipf's law, 64 clients",
+        about: "95 % GET and 5 % SET, Zipf-distributed keys, 64 clients",
         reads: 0.95,
         zipf: Some(ZIPF),
         ..REDIS

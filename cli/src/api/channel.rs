@@ -16,19 +16,19 @@ pub struct ChannelEvent {
     /// What happened.
     #[serde(rename = "type")]
     pub kind: ChannelEventKind,
-    /// The channel of a message, if its name is text.
+    /// The channel of a message, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub channel: Option<String>,
-    /// The base64url of the name, if it is not.
+    /// The channel in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub channel64: Option<String>,
     /// The pattern that matched, unless the channel was subscribed to by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pattern: Option<String>,
-    /// The message, if it is text.
+    /// The message, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The base64url of the message, if it is not.
+    /// The message in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message64: Option<String>,
     /// Why the stream ends.

@@ -86,7 +86,7 @@ impl JsonSchema for Word {
 
     fn json_schema(_generator: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "A text, a whole number, null, a list, or bytes that are no text: {\"base64url\": \"_w\"}.",
+            "description": "A string, an integer, null, an array, or non-UTF-8 bytes: {\"base64url\": \"_w\"}.",
         })
     }
 }

@@ -15,10 +15,10 @@ pub struct WatchEvent {
     /// What happened.
     #[serde(rename = "type")]
     pub kind: WatchEventKind,
-    /// The key that changed, if it is text.
+    /// The key that changed, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The base64url of the key, if it is not.
+    /// The key in base64url, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key64: Option<String>,
     /// The operation that changed it, such as `SET` or `HDEL`.

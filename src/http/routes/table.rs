@@ -594,7 +594,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
             "livez",
             "Liveness probe.",
             control::livez,
-            &[(200, "It does.", Answer::Text)],
+            &[(200, "The process is alive.", Answer::Text)],
         )
     },
     Route {

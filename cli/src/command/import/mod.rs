@@ -76,7 +76,8 @@ pub struct Import {
     #[arg(value_name = "FILE|-", required_unless_present = "from")]
     file: Option<OsString>,
 
-    /// Import from this Redis server: redis://[USER:PASSWORD@]HOST:PORT[/DATABASE] or unix:///PATH
+    /// Import from this Redis server: redis://HOST:PORT, optionally with USER:PASSWORD@ and
+    /// /DATABASE, or unix:///PATH
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "partial"])]
     from: Option<String>,
 
