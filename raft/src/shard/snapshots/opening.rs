@@ -10,6 +10,7 @@
 use std::io;
 
 use super::{ShardSnapshots, load};
+use crate::disk::is_full;
 use crate::limits;
 use crate::shard::compaction::SnapshotQueue;
 use crate::shard::content::Content;
@@ -81,8 +82,13 @@ impl ShardSnapshots {
                 continue;
             }
             let turn = turns.loading().await;
-            let loaded = self.load_at(position).await;
+            let mut loaded = self.load_at(position).await;
             drop(turn);
+            if matches!(&loaded, Err(SnapshotError::Io(error)) if is_full(error)) {
+                // The reserve on a full disk has room for the copy of one snapshot.
+                let _alone = turns.pressed().await;
+                loaded = self.load_at(position).await;
+            }
             match loaded {
                 Ok(content) => {
                     return self.start(content).await.map_err(refuse);

@@ -58,7 +58,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
 
@@ -101,6 +101,8 @@ pub struct SledSnapshots {
     /// Held for reading while a snapshot is copied, and for writing while one is removed: a copy must not
     /// find its original shortened, and take it for damaged.
     copying: RwLock<()>,
+    /// Held while a copy is written: two at once would both find the room that is there for one.
+    one_copy: Mutex<()>,
 }
 
 impl SledSnapshots {
@@ -108,7 +110,7 @@ impl SledSnapshots {
     pub fn open(root: &Path) -> io::Result<Self> {
         let shelf = SnapshotFolder::open(Arc::new(RealDisk), root)?;
         let (copies, copying) = (AtomicU64::new(0), RwLock::default());
-        Ok(Self { shelf, scratch: None, copies, copying })
+        Ok(Self { shelf, scratch: None, copies, copying, one_copy: Mutex::default() })
     }
 
     /// Returns the snapshots below `root`, to be read alone. Nothing there changes: copies are made in
@@ -116,7 +118,13 @@ impl SledSnapshots {
     pub fn kept(root: &Path, scratch: &Path) -> Self {
         let shelf = SnapshotFolder::kept(Arc::new(ProtectedDisk::new(root)), root);
         let (copies, copying) = (AtomicU64::new(0), RwLock::default());
-        Self { shelf, scratch: Some(scratch.to_owned()), copies, copying }
+        Self {
+            shelf,
+            scratch: Some(scratch.to_owned()),
+            copies,
+            copying,
+            one_copy: Mutex::default(),
+        }
     }
 
     /// Copies the published snapshot at `place` and opens the copy.
@@ -132,7 +140,9 @@ impl SledSnapshots {
             None => with_suffix(place, &format!("copy{number}")),
         });
         copy.remove()?;
+        let alone = self.one_copy.lock().unwrap_or_else(PoisonError::into_inner);
         seal::copy(self.shelf.disk(), place, &copy.0)?;
+        drop(alone);
         let place = copy.0.clone();
         SledReader::open(&place, group, position, Some(copy))
     }
