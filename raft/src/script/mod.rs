@@ -164,7 +164,9 @@ impl Budget {
             return false;
         }
         let used = processor_time();
-        let left = self.end.get_or_insert(used + self.allowed).saturating_sub(used);
+        // What ran before the first reading is charged by the wall clock, but a stalled thread keeps half.
+        let unseen = (now - self.check_at).min(self.allowed / 2);
+        let left = self.end.get_or_insert(used + self.allowed - unseen).saturating_sub(used);
         self.check_at = now + left;
         left.is_zero()
     }

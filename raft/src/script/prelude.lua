@@ -209,7 +209,13 @@ setmetatable(world, { __index = function(_, name)
     rawset(run_in, name, own)
     return own
 end })
-local globals = { __index = world, __newindex = readonly, __metatable = false }
+local function assign(env, name, value)
+    if not libraries[name] then
+        base_error("Attempt to modify a readonly table", 2)
+    end
+    rawset(env, name, value)
+end
+local globals = { __index = world, __newindex = assign, __metatable = false }
 
 -- Runs a script. Its globals are new, and so is all that it may change.
 return function(chunk, keys, args)
