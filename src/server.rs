@@ -147,10 +147,10 @@ async fn serve(
         }
     };
     // With Redis ports, half of the descriptors stay for HTTP and the node itself.
-    let has_redis = redis.is_some() || redis_cluster.is_some();
+    let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
     let (files, redis_files) = (
-        files.map(|files| if has_redis { files / 2 } else { files }),
-        files.map(|files| files / 4),
+        files.map(|files| if 0 < redis_ports { files / 2 } else { files }),
+        files.map(|files| files / 2 / redis_ports.max(1)),
     );
     tls.iter().for_each(Tls::keep_fresh);
     let capacity = Capacity::new(files, memory.clone());

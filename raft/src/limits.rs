@@ -61,6 +61,8 @@ pub const LOOKS_MAX: usize = 1 << 20;
 /// Most items that the calls of a read look at where they hold others up: a millisecond or two. A call that needs more
 /// by itself is carried out on a view of the state, by a thread of its own.
 pub const QUICK_LOOKS_MAX: usize = 1 << 13;
+/// Most bytes of replies that they build from collections there: a fraction of a millisecond.
+pub const QUICK_BYTES_MAX: usize = 1 << 18;
 /// Most such long reads of a node at the same time.
 pub const LONG_READS_MAX: usize = 2;
 /// Most keys in one page of a list.

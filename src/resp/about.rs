@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::command::eviction::Policy;
+use steadfast_raft::data::args::Arity;
 use steadfast_raft::data::pattern::matches;
 use steadfast_raft::data::{Failure, Keys, OPERATIONS, Operation};
 use steadfast_raft::limits;
@@ -52,13 +53,7 @@ impl Command {
             Self::Operation(operation) => operation.words,
             Self::Own(own) => own.words,
         };
-        // Not what is in brackets, some of which are in others.
-        let mut depth = 0;
-        let required = |part: char| {
-            depth += i32::from(part == '[') - i32::from(part == ']');
-            if depth == 0 && part != ']' { part } else { ' ' }
-        };
-        words.chars().map(required).collect::<String>().split_whitespace().count()
+        Arity::of(words).required
     }
 
     fn lower(self) -> Output {
@@ -78,8 +73,8 @@ impl Command {
         let flags = flag.into_iter().chain(waits.then_some("blocking"));
         let is_open_ended = 0 < counted || sorts || after_streams;
         let flags = flags.chain(is_open_ended.then_some("movablekeys"));
-        let arity = i64::try_from(self.wants() + 1).expect("a few words");
-        let is_open = words.contains(['[', '.']);
+        let Arity { required, is_open } = Arity::of(words);
+        let arity = i64::try_from(required + 1).expect("a few words");
         Output::List(vec![
             self.lower(),
             Output::Integer(if is_open { -arity } else { arity }),
@@ -172,6 +167,24 @@ pub(super) fn unanswered(port: &Port, words: &[Bytes]) -> Failure {
         why.extend(["'", &shown(word), "' "]);
     }
     Failure(why.into())
+}
+
+/// Answers `HELP` of a command with subcommands, and refuses a subcommand that it lacks.
+pub(super) fn subcommand(name: &str, word: &[u8]) -> Option<Result<Output, Failure>> {
+    let has_subcommands = matches!(
+        name,
+        "ACL" | "CLIENT" | "COMMAND" | "CONFIG" | "FUNCTION" | "LATENCY" | "PUBSUB" | "SLOWLOG"
+    );
+    let own = ConnectionCommand::named(name.as_bytes()).filter(|_| has_subcommands)?;
+    if word.eq_ignore_ascii_case(b"HELP") {
+        let first = format!("{name} <subcommand> [<arg> ...]. Subcommands are:");
+        let lines = [first].into_iter().chain(own.subcommands().map(str::to_owned));
+        return Some(Ok(Output::List(lines.map(|it| Output::Status(it.into())).collect())));
+    }
+    let is_known = own.subcommands().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+    let word = word[..word.len().min(REPEATED_BYTES_MAX)].escape_ascii();
+    let why = || Failure(format!("ERR unknown subcommand '{word}'. Try {name} HELP.").into());
+    (!is_known).then(|| Err(why()))
 }
 
 /// Answers `CONFIG`.

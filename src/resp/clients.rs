@@ -251,7 +251,14 @@ impl Clients {
                 b"USER" => {
                     Box::new(move |it| it.named().user.as_deref().unwrap_or(DEFAULT_USER) == of)
                 }
-                b"TYPE" => Box::new(move |it| of.eq_ignore_ascii_case(it.kind().as_bytes())),
+                b"TYPE" => {
+                    let kinds = ["normal", "pubsub", "master", "replica", "slave"];
+                    if !kinds.iter().any(|kind| of.eq_ignore_ascii_case(kind.as_bytes())) {
+                        let why = format!("ERR Unknown client type '{}'", of.escape_ascii());
+                        return Err(Failure(why.into()));
+                    }
+                    Box::new(move |it| of.eq_ignore_ascii_case(it.kind().as_bytes()))
+                }
                 b"SKIPME" if of.eq_ignore_ascii_case(b"YES") => continue,
                 b"SKIPME" if of.eq_ignore_ascii_case(b"NO") => {
                     spares_me = false;

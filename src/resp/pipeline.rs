@@ -173,7 +173,16 @@ impl Pipeline {
             join_all(groups.into_iter().map(|it| it.carry_out(port, sender))).await
         };
         held.note();
-        self.settle(done, port, held)
+        let is_partial = |(group, done): &Done| {
+            done.as_ref().is_ok_and(|outputs| outputs.len() < group.calls.len())
+        };
+        let goes_on = done.iter().any(is_partial);
+        self.settle(done, port, held)?;
+        if goes_on {
+            // The rest is asked for at once, so let others run. Only now: until here the replies were not counted.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 
     /// Takes the calls that may leave now, by their shards.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::command::call::{Call, Output};
+use steadfast_raft::data::args::{Arity, NOT_AN_INTEGER, integer};
 use steadfast_raft::data::wait::Wait;
-use steadfast_raft::data::{Failure, Keys, Operation};
+use steadfast_raft::data::{self, Failure, Keys, Operation};
 use steadfast_raft::limits;
 use steadfast_raft::node::api::Consistency;
 use steadfast_raft::node::call::CROSSSLOT;
@@ -381,11 +382,11 @@ impl Session {
     /// Answers a command of the connection, and notes it in the audit log if it belongs there.
     async fn audited(&mut self, name: &str, words: &[Bytes]) -> Output {
         let Some((action, detail)) = permissions::audited(words) else {
-            return self.immediate(name, &words[1..], words).await.unwrap_or_else(Output::from);
+            return self.answer(name, words).await;
         };
         let (audit, actor) = (Arc::clone(&self.port.gate.audit), self.login.actor.clone());
         let mut change = audit.change(&actor, action);
-        let answer = self.immediate(name, &words[1..], words).await.unwrap_or_else(Output::from);
+        let answer = self.answer(name, words).await;
         if let Output::Failed(why) = &answer
             && !why.starts_with("UNKNOWN")
         {
@@ -399,6 +400,12 @@ impl Session {
         answer
     }
 
+    async fn answer(&mut self, name: &str, words: &[Bytes]) -> Output {
+        let answered = self.immediate(name, &words[1..], words).await;
+        let subcommand = || about::subcommand(name, words.get(1)?);
+        answered.or_else(|why| subcommand().unwrap_or(Err(why))).unwrap_or_else(Output::from)
+    }
+
     async fn immediate(
         &mut self,
         name: &str,
@@ -410,6 +417,7 @@ impl Session {
             ("PING", []) => Ok(Output::Status("PONG".into())),
             ("PING" | "ECHO", [word]) => Ok(Output::Bytes(word.clone())),
             ("SELECT", [index]) if index == "0" => Ok(Output::Done),
+            ("SELECT", [index]) if integer(index).is_none() => Err(NOT_AN_INTEGER.into()),
             ("SELECT", [_]) => Err("ERR DB index is out of range".into()),
             ("READONLY", []) => {
                 self.consistency = Consistency::Stale { max_staleness: None, min_applied: None };
@@ -431,8 +439,11 @@ impl Session {
             ("CONFIG", [what, rest @ ..]) => about::config(port, what, rest).await,
             ("SLOWLOG", [what, rest @ ..]) => port.stats().slow_log(what, rest),
             ("LATENCY", [what, rest @ ..]) => port.stats().latency(what, rest),
-            ("WAIT", [_count, _timeout]) => Ok(about::durable_replicas(port)),
-            ("WAITAOF", [_local, _count, _timeout]) => {
+            ("WAIT", [count, timeout]) => {
+                check_wait(&[count], timeout).map(|()| about::durable_replicas(port))
+            }
+            ("WAITAOF", [local, count, timeout]) => {
+                check_wait(&[local, count], timeout)?;
                 Ok(Output::List(vec![Output::Integer(1), about::durable_replicas(port)]))
             }
             ("ROLE", []) => {
@@ -453,6 +464,9 @@ impl Session {
             ("SCRIPT", rest) => port.node.script(rest),
             ("SCAN", [cursor, options @ ..]) => keys::scan(port, node, cursor, options).await,
             ("KEYS", [pattern]) => keys::matching(node, pattern).await,
+            ("FLUSHALL" | "FLUSHDB", options) if !is_flush_mode(options) => {
+                Err(about::SYNTAX_ERROR.into())
+            }
             ("DBSIZE" | "RANDOMKEY", []) | ("FLUSHALL" | "FLUSHDB", _) => {
                 Ok(keys::of_all(port, name).await)
             }
@@ -599,11 +613,11 @@ impl Session {
     }
 
     fn enqueue(&mut self, words: &[Bytes]) -> Result<Output, Failure> {
-        let own = is_for_later(words).then(|| words.to_vec());
-        let call = match &own {
-            Some(_) => None,
-            None => Some(self.port.node.parse(&words[0], words[1..].to_vec())),
-        };
+        let parse = || self.port.node.parse(&words[0], words[1..].to_vec());
+        let call = (!is_for_later(words)).then(parse);
+        // The connection answers such a command, too: with its error.
+        let call = call.filter(|call| call.is_ok() || !fails_at_exec(words));
+        let own = call.is_none().then(|| words.to_vec());
         let call = call.transpose().map_err(|why| match Operation::named(&words[0]) {
             Some(_) => why,
             None => about::unanswered(&self.port, words),
@@ -703,6 +717,33 @@ fn named(name: &Bytes) -> Result<Bytes, Failure> {
         );
     }
     Ok(Bytes::copy_from_slice(name))
+}
+
+/// Checks the numbers of `WAIT` and `WAITAOF`, though they never wait.
+fn check_wait(counts: &[&Bytes], timeout: &[u8]) -> Result<(), Failure> {
+    counts.iter().try_for_each(|count| integer(count).map(drop).ok_or(NOT_AN_INTEGER))?;
+    let timeout = integer(timeout).ok_or("ERR timeout is not an integer or out of range")?;
+    if timeout < 0 { Err("ERR timeout is negative".into()) } else { Ok(()) }
+}
+
+fn is_flush_mode(options: &[Bytes]) -> bool {
+    match options {
+        [mode] => mode.eq_ignore_ascii_case(b"SYNC") || mode.eq_ignore_ascii_case(b"ASYNC"),
+        _ => options.is_empty(),
+    }
+}
+
+/// Whether Redis would queue a command in a transaction, and find its fault only at `EXEC`: it has the right number of
+/// words, and is within the limits that Redis lacks.
+fn fails_at_exec(words: &[Bytes]) -> bool {
+    let (name, words) = (&words[0], words[1..].to_vec());
+    Operation::named(name).is_some_and(|(number, operation)| {
+        operation.keys != Keys::NONE
+            && Arity::of(operation.words).allows(words.len())
+            && words.len() <= limits::CALL_WORDS_MAX
+            && operation.keys(&words).all(|key| Key::try_from(key.clone()).is_ok())
+            && data::check(&Call { operation: number, words }).is_err()
+    })
 }
 
 fn is_switch(word: &Bytes) -> bool {

@@ -16,6 +16,38 @@ pub struct Args<'a> {
     words: std::slice::Iter<'a, Bytes>,
 }
 
+/// How many words a command takes behind its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Arity {
+    /// So many at least.
+    pub required: usize,
+    /// Whether there may be more.
+    pub is_open: bool,
+}
+
+impl Arity {
+    /// Derives it from a synopsis such as `key value [NX|XX]`.
+    pub fn of(synopsis: &str) -> Self {
+        // Not what is in brackets, some of which are in others.
+        let mut depth = 0;
+        let outside = |part: char| {
+            depth += i32::from(part == '[') - i32::from(part == ']');
+            if depth == 0 && part != ']' { part } else { ' ' }
+        };
+        let outside: String = synopsis.chars().map(outside).collect();
+        // As in `FROMMEMBER member|FROMLONLAT x y`, where what follows belongs to another alternative.
+        let ends_branch = |word: &str| word.contains('|') && word.starts_with(char::is_lowercase);
+        let words = outside.split_whitespace();
+        let required = words.clone().position(ends_branch).map_or(words.count(), |at| at + 1);
+        Self { required, is_open: synopsis.contains(['[', '.']) }
+    }
+
+    /// Whether so many words may be right.
+    pub fn allows(self, words: usize) -> bool {
+        words == self.required || self.is_open && self.required < words
+    }
+}
+
 /// A moment that a client names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
@@ -159,6 +191,9 @@ impl<'a> Args<'a> {
 
     /// Takes a time that is said by an option whose name was just taken, and lies in the future.
     pub fn option_moment(&mut self, option: &str) -> Result<Moment, Failure> {
+        if self.left() == 0 {
+            return Err(SYNTAX_ERROR.into());
+        }
         let moment = match option {
             "EX" => self.moment(SECOND, Moment::In),
             "PX" => self.moment(MILLISECOND, Moment::In),

@@ -21,6 +21,9 @@ pub struct Given {
     pub answer_bytes_max: usize,
     /// Most items of collections that it may look at.
     pub looks_max: usize,
+    /// Most bytes of a reply that it may build before it counts as having looked at too much. Only reads outside the
+    /// log have this bound.
+    pub built_bytes_max: usize,
     /// What it draws from.
     pub seed: u64,
 }
@@ -29,14 +32,28 @@ impl Given {
     /// Returns what one is given that does not come from the log.
     pub fn outside(seed: u64) -> Self {
         let (answer_bytes_max, looks_max) = (limits::ANSWER_BYTES_MAX, limits::LOOKS_MAX);
-        Self { answer_bytes_max, looks_max, seed }
+        Self { answer_bytes_max, looks_max, built_bytes_max: usize::MAX, seed }
+    }
+
+    /// Returns the same for a read that holds up other clients while it runs.
+    pub fn quick(self) -> Self {
+        Self {
+            looks_max: limits::QUICK_LOOKS_MAX,
+            built_bytes_max: limits::QUICK_BYTES_MAX,
+            ..self
+        }
+    }
+
+    /// Returns the room that its reply has.
+    pub(super) fn room(self) -> Room {
+        Room { left: self.answer_bytes_max, left_to_build: self.built_bytes_max }
     }
 
     /// Returns what an entry gives.
     pub fn by(batch: &Batch) -> Self {
         let answer_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
         let looks_max = usize::try_from(batch.looks_max).unwrap_or(usize::MAX);
-        Self { answer_bytes_max, looks_max, seed: batch.seed }
+        Self { answer_bytes_max, looks_max, built_bytes_max: usize::MAX, seed: batch.seed }
     }
 
     /// Returns what the next call is given, of which this answer is left.
@@ -122,7 +139,10 @@ impl Looks<'_> {
 
 /// The room that is left in an answer.
 #[derive(Clone, Copy, Debug)]
-pub struct Room(pub(super) usize);
+pub struct Room {
+    left: usize,
+    left_to_build: usize,
+}
 
 impl Room {
     /// Takes the room of a part of the answer. Where there is none, says what to do `instead`.
@@ -134,13 +154,14 @@ impl Room {
     /// Takes room of so many bytes.
     pub fn claim(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
         let too_large = || Failure(format!("ERR the answer would be too large; {instead}").into());
-        self.0 = self.0.checked_sub(bytes).ok_or_else(too_large)?;
+        self.left = self.left.checked_sub(bytes).ok_or_else(too_large)?;
+        self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(TOO_MANY_LOOKS)?;
         Ok(())
     }
 
     /// Returns the bytes that are left.
     pub fn bytes(self) -> usize {
-        self.0
+        self.left
     }
 }
 

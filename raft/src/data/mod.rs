@@ -55,7 +55,7 @@ pub mod zset;
 #[cfg(test)]
 mod tests;
 
-use args::Args;
+use args::{Args, Arity};
 use given::Given;
 use keyspace::{Changes, Edit, Keyspace, View};
 use script::Stage;
@@ -465,12 +465,15 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
         return Err(Failure(why.into()));
     }
     let mut args = Args::new(operation, &call.words);
-    match operation.run {
-        Run::Read(parse) => drop(parse(&mut args)?),
-        Run::Write(parse) | Run::Copy(parse) => drop(parse(&mut args)?),
-        Run::Script(parse) => parse(&mut args)?,
-        Run::Ahead(parse) => drop(parse(&mut args)?),
-    }
+    let parsed = match operation.run {
+        Run::Read(parse) => parse(&mut args).map(drop),
+        Run::Write(parse) | Run::Copy(parse) => parse(&mut args).map(drop),
+        Run::Script(parse) => parse(&mut args),
+        Run::Ahead(parse) => parse(&mut args).map(drop),
+    };
+    // Redis counts the words before it reads any.
+    let fits = || Arity::of(operation.words).allows(words);
+    parsed.map_err(|why| if fits() { why } else { args.wrong_number() })?;
     args.end()?;
     Ok(operation)
 }
@@ -479,7 +482,7 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
 /// more to look at than it is given. The first is always answered; the rest is to be asked again.
 pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut given: Given) -> Looked {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
-    let mut looked = 0;
+    let (mut looked, mut built) = (0, 0);
     for call in calls {
         let view = keyspace.view(now, given);
         let output = read(call, &view);
@@ -488,9 +491,11 @@ pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut given: Given)
         if (given.answer_bytes_max < bytes || ran_out) && !outputs.is_empty() {
             break;
         }
+        // A single value is shared, not built.
+        built += if matches!(output, Output::Bytes(_)) { 0 } else { output.bytes() };
         outputs.push(output);
         due = due.max(view.due());
-        if given.looks_max <= looked || ran_out {
+        if given.looks_max <= looked || given.built_bytes_max <= built || ran_out {
             break;
         }
         given = given.next(given.answer_bytes_max);

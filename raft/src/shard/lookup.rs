@@ -18,7 +18,6 @@ use crate::command::{Command, Condition};
 use crate::data;
 use crate::data::collection::Held;
 use crate::data::given::Given;
-use crate::limits;
 use crate::mutant::Mutant;
 use crate::runtime;
 use crate::state::{State, Stored};
@@ -257,15 +256,11 @@ impl Shard {
         let given = Given::outside(runtime::random().random());
         let looked = {
             let state = &self.content().state;
-            run(state, calls, stamp(state), Given { looks_max: limits::QUICK_LOOKS_MAX, ..given })
+            run(state, calls, stamp(state), given.quick())
         };
         let Ok(Ok(Lookup { found: Found::Outputs(outputs), .. })) = &looked else { return looked };
         if outputs.first().is_some_and(data::ran_out_of_looks) {
             return Box::pin(self.run_long(calls[0].clone(), stamp, given, deadline)).await;
-        }
-        if outputs.len() < calls.len() {
-            // Its client comes back at once for the rest.
-            tokio::task::yield_now().await;
         }
         looked
     }

@@ -190,6 +190,50 @@ fn with_one_shard_any_keys_change_at_once() {
 }
 
 #[test]
+fn flush_with_an_unknown_option_deletes_nothing() {
+    with_port(6, async |port| {
+        let mut client = Client::connect(&port);
+        assert_eq!(client.ask("SET a 1").await, "+OK");
+        for flush in ["FLUSHALL NOPE", "FLUSHDB 1", "FLUSHALL SYNC NOPE"] {
+            assert_eq!(client.ask(flush).await, "-ERR syntax error");
+        }
+        assert_eq!(client.ask("DBSIZE\r\nFLUSHDB async\r\nDBSIZE").await, ":1 +OK :0");
+    });
+}
+
+#[test]
+fn bad_arguments_get_the_errors_of_redis() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        for (command, error) in [
+            ("LRANGE k x", "wrong number of arguments for 'lrange' command"),
+            ("INCRBY k x y", "wrong number of arguments for 'incrby' command"),
+            ("INCRBY k x", "value is not an integer or out of range"),
+            ("SET k v EX", "syntax error"),
+            ("CONFIG NOPE", "unknown subcommand 'NOPE'. Try CONFIG HELP."),
+            ("CLIENT KILL TYPE NOPE", "Unknown client type 'NOPE'"),
+            ("WAIT 0 NOPE", "timeout is not an integer or out of range"),
+        ] {
+            assert_eq!(client.ask(command).await, format!("-ERR {error}"));
+        }
+        assert!(client.ask("CONFIG HELP").await.ends_with("+GET +RESETSTAT +SET"));
+    });
+}
+
+#[test]
+fn a_bad_argument_fails_alone_in_a_transaction() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        let replies = client.ask("MULTI\r\nSET a 1\r\nINCRBY a x\r\nGET a\r\nEXEC").await;
+        let executed = "*3 +OK -ERR value is not an integer or out of range $1 1";
+        assert_eq!(replies, format!("+OK +QUEUED +QUEUED +QUEUED {executed}"));
+        // Redis would store this key: half of the transaction must not be applied instead.
+        let long = format!("MULTI\r\nSET a 2\r\nSET {} 2\r\nEXEC\r\nGET a", "k".repeat(2_000));
+        assert!(client.ask(&long).await.ends_with("previous errors. $1 1"));
+    });
+}
+
+#[test]
 fn transactions_notice_what_changed_and_what_was_wrong() {
     with_port(6, async |port| {
         let [mut client, mut other] = [Client::connect(&port), Client::connect(&port)];

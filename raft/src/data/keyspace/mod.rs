@@ -500,7 +500,7 @@ impl Edit<'_> {
 
     /// Returns the room that its answer has.
     pub fn room(&self) -> Room {
-        Room(self.given.answer_bytes_max)
+        self.given.room()
     }
 
     /// Returns up to `count_max` keys that exist, or have a lease, and begin with `prefix`, ascending, of the first
@@ -707,7 +707,7 @@ impl View<'_> {
 
     /// Returns the room that its answer has.
     pub fn room(&self) -> Room {
-        Room(self.given.answer_bytes_max)
+        self.given.room()
     }
 
     /// Returns a key that exists, as a number says. `None`: there is none, or not where it looked.

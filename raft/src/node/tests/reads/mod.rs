@@ -432,6 +432,8 @@ fn reads_go_on_at_once_when_the_quickest_peer_falls_silent() {
 
 #[test]
 fn long_reads_take_turns_and_short_ones_do_not_wait() {
+    use bytes::Bytes;
+
     use crate::command::call::Output;
     use crate::node::api::Bound;
 
@@ -451,10 +453,23 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
         let too_long = draw(limits::LOOKS_MAX + 1).await;
         assert!(matches!(too_long, Ok(Output::Failed(why)) if why.contains("too many items")));
 
+        // Few items, and many bytes.
+        let member = Bytes::from(vec![b'm'; limits::QUICK_BYTES_MAX]);
+        let large = async |name: &[u8], words: &[Bytes]| {
+            let call = a.node().parse(name, [&["large".into()], words].concat());
+            let (mut calls, deadline) =
+                (vec![call.expect("it is right")], Instant::now() + PATIENCE);
+            let answer = a.node().run(&mut calls, Consistency::Linearizable, deadline).await?;
+            Ok(answer.outputs.expect("nothing was watched").remove(0))
+        };
+        assert_eq!(large(b"SADD", std::slice::from_ref(&member)).await, Ok(Output::Integer(1)));
+        assert_eq!(large(b"SMEMBERS", &[]).await, Ok(Output::Set(vec![Output::Bytes(member)])));
+
         let turns = a.node().inner.replicas.queues().1;
         let _all: Vec<_> = std::iter::from_fn(|| turns.try_acquire().ok()).collect();
         assert_eq!(draw(short).await, drawn(short));
         let overloaded = RequestError::NotApplied(Refusal::Overloaded { bound: Bound::Reads });
+        assert_eq!(large(b"SMEMBERS", &[]).await, Err(overloaded.clone()));
         assert_eq!(draw(long).await, Err(overloaded));
         // Of many calls those are answered that come before a long one, or before all have looked at too much.
         for (counts, answered) in
