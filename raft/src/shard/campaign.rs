@@ -1,31 +1,29 @@
-//! What a follower does when its leader's process seems to be gone: it campaigns as soon as it may.
+//! Fast failover: a follower campaigns as early as allowed when the leader's process seems dead.
 //!
-//! A follower that hears nothing waits for the leader's lease (the longest election timeout) and
-//! then for an election timeout of its own: 1.0 to 1.2 s with the defaults, in which nobody can
-//! write. The second wait only keeps followers from campaigning against a leader that is merely
-//! slow, and against each other. When the connection to the leader broke without a word, its process
-//! is most likely gone, so the second wait is spared and a short random one takes its place.
+//! A follower that hears nothing waits out the leader's lease (the maximum election timeout), then its own
+//! election timeout: 1.0 to 1.2 s without writes, by default. The second wait only keeps followers from
+//! campaigning against a slow leader, or against each other. If the connection to the leader broke unannounced,
+//! its process has most likely died, so a short random delay replaces the second wait.
 //!
-//! # Why this breaks no promise
+//! # Why this is safe
 //!
-//! A broken connection is no proof of death, so nothing here relies on it: it decides *when* to ask,
-//! never *whether* a vote is granted.
+//! A broken connection does not prove a crash, so it only decides *when* to request votes, never *whether* a
+//! vote is granted.
 //!
-//! - The campaign begins with a pre-vote, which openraft refuses to begin while the lease that this
-//!   replica gave the leader is valid, and which every voter refuses while its own is. So a leader
-//!   that serves reads under its lease has as long for it as without this module.
-//! - A replica that was just restarted waits for its guard ([`RestartGuard`]) like for any campaign.
-//! - A leader that a majority still answers refuses the pre-vote too, and no replica's term moves.
+//! - The campaign begins with a pre-vote. openraft does not start one while the lease this replica granted is
+//!   valid, and every voter rejects it while its own is. So this module does not shorten the time for which a
+//!   leader may serve lease reads.
+//! - A restarted replica waits for its [`RestartGuard`], as for any campaign.
+//! - A leader that still has a quorum rejects the pre-vote too, and no replica's term changes.
 //! - A campaign is always allowed in Raft; its timing never matters for safety.
 //!
 //! # The restart guard
 //!
-//! The restart guard (D6): what a replica promised before its process died, it keeps after.
+//! The restart guard (D6) makes a replica honour the leases it granted before a crash.
 //!
-//! A follower that takes a leader's message neither votes for another nor campaigns for one lease.
-//! The leader counts on that when it answers a lease read alone. The promise lives in memory: a
-//! follower that restarts would vote at once, for a new leader that commits writes while the old
-//! one, cut off, still answers from its lease.
+//! A follower that accepts a leader's message neither votes for another node nor campaigns for one lease period.
+//! Lease reads rely on that. The promise is only in memory: a restarted follower would vote at once, and a new
+//! leader could commit writes while the old, partitioned one still serves lease reads.
 //!
 //! ```text
 //!   A leads     ack from B .......... lease of A ..........|
@@ -35,12 +33,12 @@
 //!   B           ack | dies, restarts [...... guard ......] votes for C
 //! ```
 //!
-//! So for one lease after it was opened, a replica on a log that it did not create refuses votes,
-//! pre-votes and transfers, and does not campaign. It takes entries, answers heartbeats and confirms
-//! leaders as ever. A replica without any Raft state has promised nothing, so founding does not wait.
+//! So for one lease period after opening an existing log, a replica rejects votes, pre-votes and transfers, and
+//! does not campaign. It still accepts entries, answers heartbeats and confirms leaders. A replica without Raft
+//! state has promised nothing, so bootstrap does not wait.
 //!
-//! The lease that counts is the longest that this node may have promised, in this process or an
-//! earlier one: the node keeps it on disk.
+//! The period is the longest lease that this node may have granted, in this process or an earlier one; the node
+//! persists it.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -58,11 +56,11 @@ use crate::transport::frame::{Reason, Refused};
 use crate::types::{NodeId, Role, Vote};
 use crate::wal::GroupState;
 
-/// Time between two attempts of the follower whose turn it is: the next in order after the leader.
+/// Retry interval of the preferred candidate: the next voter in order after the leader.
 const FIRST_INTERVAL_MS: Range<u64> = 20..45;
-/// The same for all others, which begin so long after the leader's lease. Two that campaign at once take the
-/// votes from each other, and then nobody leads for another [`Timers::answer`](super::Timers::answer): so the
-/// one whose turn it is has been elected before another begins, unless it cannot be.
+/// Retry interval of the other voters, and their delay after the leader's lease. Simultaneous candidates split
+/// the vote, leaving no leader for another [`Timers::answer`](super::Timers::answer), so the preferred candidate
+/// gets time to win, if it can, before another starts.
 const OTHERS_INTERVAL_MS: Range<u64> = 75..150;
 
 /// Campaigns, while the leader seems to be gone, until the shard stops.
@@ -79,15 +77,15 @@ impl Shard {
         self.inner.lost_leader.notify_one();
     }
 
-    /// Returns the vote of this replica as openraft's task has it, once that task is free: while a vote is being
-    /// saved it takes no question. An attempt sent on the word of the metrics or the log would wait there for
-    /// as long as the disk takes, and then undo the election that had just begun. `None`: the shard has stopped.
+    /// Returns this replica's vote from openraft's task, which does not reply while it is saving a vote. An
+    /// attempt based on the metrics or the log would queue there during the disk write, and then undo the
+    /// election that had just begun. `None`: the shard has stopped.
     async fn current_vote(&self) -> Option<Vote> {
         self.raft().with_raft_state(|state| types::vote(state.vote_ref())).await.ok()
     }
 
-    /// Asks for a pre-vote again and again, until there is another leader or the ordinary timeouts
-    /// have taken over. Attempts before the leader's lease has run out do nothing.
+    /// Retries the pre-vote until there is another leader or the ordinary timeouts have taken over. Attempts
+    /// before the leader's lease has run out do nothing.
     async fn campaign_early(&self) {
         let timers = self.inner.timers;
         let patience = timers.election_max + timers.election_min;
@@ -104,19 +102,19 @@ impl Shard {
             sleep(Duration::from_millis(pause)).await;
             let Some(vote) = self.current_vote().await else { return };
             let has_leader = vote != gone && vote.committed;
-            // One that has no vote has none to ask for.
+            // A learner cannot campaign.
             if has_leader || self.halted().is_some() || self.role() == Role::Learner {
                 return;
             }
             if vote != seen {
-                // Whoever campaigns, this replica or another, gets the time to be elected: more each time, as
-                // disks may be slow.
+                // Give the candidate (this replica or another) time to win, longer each time, as disks may be
+                // slow.
                 (seen, until) = (vote, Instant::now() + patience);
                 sleep(election).await;
                 election *= 2;
                 continue;
             }
-            // What it may have promised before it was restarted, it keeps.
+            // Honour any lease granted before the restart.
             if self.check_guard().is_err() {
                 continue;
             }
@@ -127,15 +125,15 @@ impl Shard {
     }
 }
 
-/// Returns how long a voter waits between two attempts when this leader is gone. All voters count on from
-/// the leader, so its shards do not all go to the same node.
+/// Returns a voter's retry interval after losing this leader. The order of candidates starts at the leader, so
+/// its shards do not all go to the same node.
 fn interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<u64> {
     let others = || voters.iter().copied().filter(|voter| *voter != leader);
     let next = others().filter(|voter| leader < *voter).min().or_else(|| others().min());
     if next == Some(me) { FIRST_INTERVAL_MS } else { OTHERS_INTERVAL_MS }
 }
 
-/// Until when a replica keeps what it may have promised before.
+/// Keeps a replica out of elections until its earlier leases expire.
 #[derive(Clone, Copy, Debug)]
 pub struct RestartGuard {
     until: Option<Instant>,
@@ -157,7 +155,7 @@ impl RestartGuard {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Lets the replica campaign once the guard is down.
+    /// Lets the replica campaign once the guard expires.
     pub async fn lift(self, raft: Raft<Types, Machine>) {
         if let Some(until) = self.until {
             sleep_until(until).await;
@@ -167,7 +165,7 @@ impl RestartGuard {
 }
 
 impl Shard {
-    /// Refuses what concerns elections while the guard is up.
+    /// Rejects election requests while the guard is active.
     pub fn check_guard(&self) -> Result<(), Refused> {
         if self.inner.guard.is_up() {
             let text = format!(
@@ -180,7 +178,7 @@ impl Shard {
     }
 }
 
-/// The knob that shows what the guard is for.
+/// A switch that lets tests show why the guard is needed.
 #[cfg(test)]
 pub mod knob {
     use std::cell::Cell;

@@ -1,4 +1,4 @@
-//! How many bytes a node may hold, and how many its replicas do.
+//! A node's memory limit, and its replicas' usage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -6,15 +6,14 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use crate::codec::Decode;
 use crate::command::eviction::Policy;
 
-/// The part of its bound that a full node keeps free, so that shares can change: one in so many.
+/// A full node keeps 1/N of its limit free, so that the shards' shares can change.
 const FREE_PART: u64 = 64;
-/// The part of that which it asks back each second.
+/// It reclaims 1/N of that reserve each second.
 const ASKED_PART: u64 = 8;
-/// The part of its bound up to which one key may grow where keys are evicted, as it would at the cost of others: one in
-/// so many.
+/// With eviction on, one key may grow to 1/N of the limit, because it grows at the cost of other keys.
 const KEY_PART: u64 = 4;
 
-/// What the replicas of a node hold, and what they may. All clones are one.
+/// The memory usage and limit of a node's replicas. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct Capacity(Arc<Shared>);
 
@@ -27,17 +26,17 @@ struct Shared {
 }
 
 impl Capacity {
-    /// Returns that of a node with this bound.
+    /// Creates the capacity of a node with this limit.
     pub fn new(bytes_max: Option<u64>) -> Self {
         Self(Arc::new(Shared { bytes_max, ..Shared::default() }))
     }
 
-    /// Counts what a replica holds now in the place of what it held before.
+    /// Replaces a replica's previous usage with its current one.
     pub(super) fn replace(&self, before: u64, now: u64) {
         self.0.bytes.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Returns the bytes that the states of all replicas count.
+    /// Returns the total accounted bytes of all replicas.
     pub fn bytes(&self) -> u64 {
         self.0.bytes.load(Ordering::Relaxed)
     }
@@ -52,25 +51,24 @@ impl Capacity {
         Policy::from_bytes(&[self.0.policy.load(Ordering::Relaxed)][..]).unwrap_or_default()
     }
 
-    /// Returns how large one key may grow, if there is a bound: where nothing is evicted, a key costs the others
-    /// nothing.
+    /// Returns the size limit for one key, if any: without eviction, a key cannot displace others.
     pub fn key_bytes_max(&self) -> Option<u64> {
         self.0.bytes_max.filter(|_| self.policy() != Policy::NoEviction).map(|max| max / KEY_PART)
     }
 
-    /// Returns the policy and the bound, once the node is half full: before that nothing is done for it.
+    /// Returns the policy and the limit once the node is half full; below that, neither is enforced.
     pub(super) fn in_force(&self) -> Option<(Policy, u64)> {
         let bytes_max = self.0.bytes_max.filter(|max| max / 2 < self.bytes())?;
         Some((self.policy(), bytes_max)).filter(|(policy, _)| *policy != Policy::NoEviction)
     }
 
-    /// Whether the node has no room for so many bytes more, and can make none: the shard can evict `evictable_bytes`.
+    /// Whether `growth` more bytes would not fit, even after the shard evicts `evictable_bytes`.
     pub(super) fn lacks(&self, growth: u64, evictable_bytes: u64) -> bool {
         let is_past = self.0.bytes_max.is_some_and(|max| max < self.bytes().saturating_add(growth));
         is_past && evictable_bytes < growth
     }
 
-    /// Returns how many bytes a replica may have that has so many: fewer if the node is over its bound.
+    /// Returns the allowed size of a replica of `bytes`: smaller if the node is over its limit.
     pub(super) fn allowed(&self, bytes_max: u64, bytes: u64) -> u64 {
         let all = self.bytes();
         match bytes_max.checked_sub(all) {
@@ -79,10 +77,10 @@ impl Capacity {
         }
     }
 
-    /// Returns by how much a replica of so many bytes may grow in the next second, or must shrink, once the node is
-    /// half full: the `replicas` here share what is free, for nobody knows which will grow.
+    /// Returns how much a replica of `bytes` may grow in the next second, or must shrink, once the node is half full.
+    /// The local `replicas` share the free memory, since any of them may grow.
     ///
-    /// It is a difference, for a replica that still lacks most entries has few bytes: the others must not shrink to that.
+    /// It is a delta because a replica that is still catching up is small, and the others must not shrink to its size.
     pub fn growth(&self, bytes: u64, replicas: u64) -> Option<i64> {
         let (_, bytes_max) = self.in_force()?;
         let all = self.bytes();
@@ -93,7 +91,7 @@ impl Capacity {
     }
 }
 
-/// Returns the share in `sum` of one who has `bytes` of `all`, rounded up.
+/// Returns `sum * bytes / all`, rounded up, at most `bytes`.
 fn part_of(sum: u64, bytes: u64, all: u64) -> u64 {
     let part = (u128::from(sum) * u128::from(bytes)).div_ceil(u128::from(all.max(1)));
     u64::try_from(part).unwrap_or(u64::MAX).min(bytes)
@@ -103,7 +101,7 @@ fn part_of(sum: u64, bytes: u64, all: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// Scripts go by it, whose writes nobody knows before.
+    /// Scripts rely on this, since their writes are not known in advance.
     #[test]
     fn a_full_node_lacks_what_its_policy_cannot_free() {
         let capacity = Capacity::new(Some(1_000));

@@ -1,9 +1,9 @@
 //! Keeps the shard's log within its bounds: snapshot, then purge (D2, D3).
 //!
-//! The log says when ([`Pressure`]): once a shard's log since its last snapshot is as large as that, or where old
-//! entries pin the oldest segment of a log that is too long. The order is what makes it safe: the snapshot is
-//! durable and was read back before openraft hears of it, and only then does log go, that below the older of
-//! the two snapshots that are kept. The shards of a node do so by turns.
+//! The log triggers it ([`Pressure`]) when a shard's log since its last snapshot is as large as the snapshot, or when
+//! old entries pin the oldest segment of an overlong log. Safety comes from the order: the snapshot is durable and
+//! verified before openraft learns of it, and only then is the log purged, up to the older of the two retained
+//! snapshots. A node's shards compact in turn.
 //!
 //! openraft keeps what a follower is being sent, so a slow follower keeps the log from being purged:
 //!
@@ -12,27 +12,27 @@
 //!   slow follower    ^ is here                      newest  ^ the others are here
 //! ```
 //!
-//! It may, while there is room. Where little is left, what is sent to it ends ([`Network::keep_from`]), and it gets the
-//! snapshot instead: perhaps again and again while many write, and the log once fewer do.
+//! That is allowed while there is space. When space runs low, its stream is closed ([`Network::keep_from`]) and it gets
+//! the snapshot instead: perhaps repeatedly under heavy writes, and the log again once they ease.
 //!
 //! [`Network::keep_from`]: super::network::Network::keep_from
 //!
-//! # Turns
+//! # Scheduling
 //!
-//! Whose turn it is to build a snapshot: the shards of a node build one after another (D3).
+//! The shards of a node build their snapshots one at a time (D3).
 //!
-//! While a snapshot is written, the state keeps what is replaced meanwhile, and the disk has less for
-//! the log. One shard at a time bounds both, however many there are.
+//! While a snapshot is written, the state retains overwritten values and the log gets less disk bandwidth. One shard at
+//! a time bounds both costs, for any number of shards.
 //!
 //! ```text
-//!   pressed by the log ----------------------+
+//!   log pressure ----------------------------+
 //!                                            +--> queue, first come first served --> build
-//!   asked for --> door, one passes at a time +
+//!   requested --> gate, one at a time -------+
 //! ```
 //!
-//! A shard that the log presses must not wait for long: once the log is full, nothing is written
-//! at all. So of those that are merely asked for, one at most stands in the queue. A shard that stops
-//! gives up its place, and its turn too: what it is writing at that moment may still run to its end.
+//! A shard under log pressure must not wait long, because a full log blocks all writes. So at most one explicitly
+//! requested snapshot is in the queue. A shard that stops gives up its place and its turn, although a write in progress
+//! may still finish.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,39 +48,39 @@ use crate::snapshot::SnapshotError;
 use crate::types::{GroupId, LogPosition};
 use crate::wal::Pressure;
 
-/// Shortest time between two snapshots of a shard, so that a log that cannot be relieved (another
-/// shard pins it) does not keep the disk busy.
+/// Minimum interval between a shard's snapshots, so that a log that cannot shrink (another shard pins it) does not keep
+/// the disk busy.
 const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Time until a snapshot that failed is tried again.
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two looks at how much room a log has left that asks for snapshots.
+/// How often free log space is checked while the log is under pressure.
 const ROOM_LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// How long openraft may take to adopt a snapshot that lies ready.
+/// How long openraft may take to adopt a finished snapshot.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Somebody who waits for a snapshot.
+/// A caller waiting for a snapshot.
 #[derive(Debug)]
 pub struct SnapshotRequester {
     begun: oneshot::Sender<()>,
     saved: oneshot::Sender<Result<LogPosition, SnapshotError>>,
 }
 
-/// A snapshot that was asked for.
+/// A requested snapshot.
 #[derive(Debug)]
 pub struct RequestedSnapshot {
     begun: oneshot::Receiver<()>,
-    /// What came of it; closed if the replica stopped.
+    /// The result; closed if the replica stopped.
     pub saved: oneshot::Receiver<Result<LogPosition, SnapshotError>>,
 }
 
 impl RequestedSnapshot {
-    /// Whether it has been begun: till then it waits for its turn.
+    /// Whether it has started; until then it is queued.
     pub fn has_begun(&mut self) -> bool {
         self.begun.try_recv().is_ok()
     }
 }
 
-/// Snapshots whenever the log, or somebody, asks this shard to, until the log is closed.
+/// Takes a snapshot on log pressure or on request, until the log is closed.
 pub async fn run(
     shard: Shard,
     turns: SnapshotQueue,
@@ -101,7 +101,7 @@ pub async fn run(
         };
         let Some(turn) = wait_for_turn(&turns, &mut pressure, group).await else { return };
         if asker.is_none() && !pressure.borrow().asks(group) {
-            // The turns before this one have relieved the log.
+            // Earlier snapshots have relieved the log pressure.
             continue;
         }
         let is_due = asker.is_some() || pressure.borrow().due.contains(&group);
@@ -110,7 +110,7 @@ pub async fn run(
             tokio::time::sleep(SNAPSHOT_INTERVAL_MIN).await;
             continue;
         }
-        // Whoever asked may have gone; the snapshot is taken, and stays.
+        // The requester may be gone; the snapshot is still taken and kept.
         let asker = asker.map(|SnapshotRequester { begun, saved }| {
             begun.send(()).unwrap_or(());
             saved
@@ -130,7 +130,7 @@ pub async fn run(
     }
 }
 
-/// Gives up followers that hold the log up where it runs out of room, until it is closed.
+/// Drops the streams of followers that pin the log when it runs low on space, until it closes.
 pub async fn keep_room(shard: Shard, mut pressure: watch::Receiver<Pressure>) {
     let group = shard.group();
     while pressure.wait_for(|pressure| pressure.asks(group)).await.is_ok() {
@@ -142,8 +142,7 @@ pub async fn keep_room(shard: Shard, mut pressure: watch::Receiver<Pressure>) {
     }
 }
 
-/// Waits for the turn of `group`, with those that the log presses as soon as it is one of them.
-/// `None`: the log is closed.
+/// Waits for the turn of `group`, with priority as soon as it is under log pressure. `None`: the log is closed.
 pub(super) async fn wait_for_turn(
     turns: &SnapshotQueue,
     pressure: &mut watch::Receiver<Pressure>,
@@ -161,7 +160,7 @@ pub(super) async fn wait_for_turn(
 }
 
 impl Shard {
-    /// Asks for a snapshot, which is taken also if nobody waits for it. `None`: too many wait.
+    /// Requests a snapshot, which is taken even if the caller stops waiting. `None`: queue full.
     pub fn ask_snapshot(&self) -> Option<RequestedSnapshot> {
         let ((asker_begun, begun), (asker_saved, saved)) = (oneshot::channel(), oneshot::channel());
         let asker = SnapshotRequester { begun: asker_begun, saved: asker_saved };
@@ -172,19 +171,18 @@ impl Shard {
             .then_some(RequestedSnapshot { begun, saved })
     }
 
-    /// Saves a snapshot of what is applied now, and lets the log below it go. Returns the position
-    /// that the newest snapshot reflects.
+    /// Snapshots the applied state and purges the log below it. Returns the position of the newest snapshot.
     pub async fn snapshot(&self, turn: SnapshotTurn) -> Result<LogPosition, SnapshotError> {
         let saved = self.save(turn).await?;
         if self.adopt(saved).await {
-            // A replica that stopped purges nothing, and its next start sees to the log.
+            // A stopped replica purges nothing; its next start does.
             self.still_purges().await;
         }
         Ok(saved)
     }
 
-    /// Has the log go that no snapshot needs. Returns whether it is still there, because it is being sent to
-    /// followers: until that is over another snapshot would give nothing back.
+    /// Purges entries that no snapshot needs. Returns whether they remain because they are being sent to followers;
+    /// until that ends, another snapshot would free nothing.
     async fn still_purges(&self) -> bool {
         let state = self.log().state();
         let Some(floor) = state.floor.filter(|floor| state.purged < Some(*floor)) else {
@@ -193,17 +191,17 @@ impl Shard {
         self.raft().trigger().purge_log(floor.index).await.is_ok()
     }
 
-    /// Sees to it that what is applied now is in a snapshot. The turn ends with that: openraft may
-    /// want one of its own to adopt it.
+    /// Ensures that a snapshot covers the applied state, then releases the turn: openraft may need its own turn to
+    /// adopt it.
     async fn save(&self, _turn: SnapshotTurn) -> Result<LogPosition, SnapshotError> {
         let content = self.content().clone();
         match self.snapshots().newest_position().await? {
-            // Nothing was applied since: all that can be given up is the fall-back.
+            // Nothing was applied since: only the fallback snapshot can be dropped.
             Some(newest) if content.position == Some(newest) => {
                 self.snapshots().drop_older(newest).await?;
                 Ok(newest)
             }
-            // A newer one came from a peer: it counts here once it was installed.
+            // A newer one came from a peer: it is valid here only once installed.
             _ => self.snapshots().save(content).await,
         }
     }
@@ -230,10 +228,10 @@ impl Shard {
     }
 }
 
-/// The turns of one node. Cheap to clone; all clones are one.
+/// A node's snapshot queue. Cheap to clone; clones share state.
 #[derive(Clone, Debug)]
 pub struct SnapshotQueue {
-    /// A load takes one permit, and whatever writes a snapshot all.
+    /// Loading a snapshot takes one permit; writing one takes all.
     queue: Arc<Semaphore>,
     door: Arc<Mutex<()>>,
 }
@@ -262,12 +260,12 @@ impl SnapshotQueue {
         self.take(1).await
     }
 
-    /// Waits for a turn that the log needs.
+    /// Waits for a turn under log pressure.
     pub async fn pressed(&self) -> SnapshotTurn {
         self.take(limits::SNAPSHOT_LOADS_MAX).await
     }
 
-    /// Waits for a turn that somebody asks for.
+    /// Waits for a turn for a requested snapshot.
     pub async fn asked(&self) -> SnapshotTurn {
         let _door = self.door.lock().await;
         self.pressed().await

@@ -1,32 +1,32 @@
-//! What makes a round of confirmation count (D6): the conditions, without openraft's core on either
-//! side.
+//! The quorum check for linearizable reads (D6): its conditions, which bypass openraft's core on both
+//! sides.
 //!
 //! ```text
 //!   leader with vote V         each voter of the group
 //!     | takes the waiting reads
 //!     | checks itself ------->  ok, if the vote that it has stored is not above V
 //!     | counts: ok from a majority of each set of voters, itself included
-//!     | the reads look up
+//!     | serves the reads
 //! ```
 //!
-//! # Why it is enough
+//! # Why it is correct
 //!
-//! *Nobody above V led when the reads came.* To lead with `W > V` takes the votes of a majority,
-//! and the log here stores a vote before it is granted. Two majorities share a voter. Had it granted
-//! `W` before it answered, it would have stored more than V and said no; so it grants `W` after it
-//! answered, and it answered after the reads came. Memberships differ by one step at most, and two
-//! neighbours share a voter too; the one that counts is that in force here when the round begins.
+//! *No leader above V existed when the reads arrived.* Leading with `W > V` takes a majority of votes,
+//! and a vote is persisted before it is granted. Any two majorities share a voter. Had that voter
+//! granted `W` before replying, its stored vote would exceed V and it would have refused; so it grants
+//! `W` after its reply, which came after the reads arrived. Memberships differ by at most one step, and
+//! adjacent ones share a voter too; the check uses the one in effect here when the round begins.
 //!
-//! *So all that was acknowledged before the reads came was acknowledged by V or below V.* What was
-//! acknowledged below V is in the log of V before V's own first entry, because a leader has all that
-//! was committed before it. [`Shard::quorum_check`] demands that an entry of V itself is applied. What V
-//! acknowledged it had applied before; that it is this very process which leads with V is demanded
-//! as well, since what a process before it had applied it may have to apply again. Reads look up
-//! after the round, so there is nothing more to wait for.
+//! *So every write acknowledged before the reads arrived was acknowledged by V or below V.* Those below
+//! V precede V's first entry in its log, because a leader has all earlier committed entries, and
+//! [`Shard::quorum_check`] requires an entry of V itself to be applied. V applied its own writes before
+//! acknowledging them; this very process must also be the one that leads with V, since it may have to
+//! reapply what an earlier process applied. Reads run after the round, so there is nothing more to wait
+//! for.
 //!
-//! *A peer that has just restarted* may answer: what it granted was durable before it was granted,
-//! so the vote that it recovered is not below. A peer whose replica is not open, is being repaired,
-//! has stopped, is of another attempt or never voted answers no.
+//! *A peer that has just restarted* may reply: votes are durable before they are granted, so its
+//! recovered vote is no lower. A peer refuses if its replica is not open, is being repaired, has
+//! stopped, belongs to another attempt or has never voted.
 
 use std::collections::BTreeSet;
 
@@ -37,19 +37,19 @@ use super::network::Moment;
 use super::{Shard, types};
 use crate::types::{NodeId, ReplicaId, Vote};
 
-/// What a leader has confirmed: its vote, by its voters.
+/// A leader's request that its voters confirm its vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumCheck {
     /// The vote that it leads with.
     pub vote: Vote,
     /// Who must confirm it: a majority of each set.
     voters: Vec<BTreeSet<ReplicaId>>,
-    /// Who has.
+    /// The voters that have confirmed.
     confirmed_by: BTreeSet<ReplicaId>,
 }
 
 impl Shard {
-    /// Returns what the peers are asked to confirm. `None`: this replica cannot be confirmed so.
+    /// Returns the check to send to the peers. `None`: this replica cannot be confirmed this way.
     pub fn quorum_check(&self) -> Option<QuorumCheck> {
         if self.halted().is_some() {
             return None;
@@ -76,8 +76,8 @@ impl Shard {
         is_alone && self.quorum_check().is_some_and(|check| check.is_confirmed())
     }
 
-    /// Returns whether a majority has followed this replica, each by taking a message that left after
-    /// a moment that counts.
+    /// Returns whether a majority has acknowledged a message from this replica that was sent after a
+    /// moment accepted by `counts`.
     pub fn is_followed(&self, counts: impl Fn(Moment) -> bool) -> bool {
         let Some(mut quorum_check) = self.quorum_check() else { return false };
         for voter in quorum_check.others(self.me()) {
@@ -101,7 +101,7 @@ impl QuorumCheck {
         self.voters.iter().flatten().copied().filter(|&voter| voter != me).collect()
     }
 
-    /// Returns whether the word of this node would complete it.
+    /// Returns whether this node's confirmation would complete the quorum.
     pub fn needs_only(&self, node: NodeId) -> bool {
         let counts = |voter: &&ReplicaId| voter.node() == node || self.confirmed_by.contains(voter);
         self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(counts).count())

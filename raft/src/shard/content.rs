@@ -1,4 +1,4 @@
-//! What a replica holds, and what an entry makes of it.
+//! A replica's content, and how entries are applied to it.
 
 use std::io;
 
@@ -14,18 +14,18 @@ use crate::types::{LogPosition, LogTime};
 /// openraft's membership, with the entry that set it.
 pub type Membership = openraft::type_config::alias::StoredMembershipOf<Types>;
 
-/// What a replica holds: the state, and how far into the log it reaches.
+/// A replica's content: the state and its log position.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     /// The keys and values.
     pub state: State,
     /// The last entry that `state` reflects.
     pub position: Option<LogPosition>,
-    /// The membership in force there.
+    /// The membership in effect at that position.
     pub membership: Membership,
 }
 
-/// An entry that this release does not understand, or nobody.
+/// An entry that is corrupt or unknown to this release.
 #[derive(Debug, thiserror::Error)]
 #[error("entry {position} cannot be read: {error}")]
 pub struct Unreadable {
@@ -50,7 +50,7 @@ impl From<Unreadable> for io::Error {
 }
 
 impl Content {
-    /// Applies an entry. `stamp`: what a mutant puts in the place of the entry's own.
+    /// Applies an entry. `stamp`: a mutant's override of the entry's timestamp.
     pub(super) fn apply(
         &mut self,
         id: &RaftLogId,

@@ -1,4 +1,4 @@
-//! What a shard counts on its way: a few steps an entry or a round, none a command.
+//! A shard's metrics, updated per entry or round, never per command.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,26 +22,26 @@ pub struct Counts {
     pub rounds: u64,
     /// Reads that waited for them.
     pub reads: u64,
-    /// Rounds that were left to openraft's heartbeats.
+    /// Rounds that fell back to openraft's heartbeats.
     pub fallbacks: u64,
-    /// Reads that the replica answered and that found something.
+    /// Reads served by this replica that were hits.
     pub hits: u64,
-    /// Those that found nothing.
+    /// Those that were misses.
     pub misses: u64,
     /// Changes of leader that the replica saw.
     pub leader_changes: u64,
-    /// Keys that the replica has removed to make room.
+    /// Keys evicted by this replica.
     pub evicted: u64,
-    /// Keys that it has removed because their time was over.
+    /// Keys expired by this replica.
     pub expired: u64,
 }
 
-/// How it went, entry by entry and round by round, since the node started.
+/// Histograms of entries and rounds since the node started.
 #[derive(Clone, Debug)]
 pub struct Histograms {
     /// Commands in an entry.
     pub entry_commands: Histogram,
-    /// Seconds that the first of them waited for it.
+    /// Seconds that an entry's first command was queued.
     pub queue_seconds: Histogram,
     /// Seconds from an entry's proposal until it was committed and applied here.
     pub entry_seconds: Histogram,
@@ -83,7 +83,7 @@ pub struct Counting {
 }
 
 impl Counting {
-    /// Counts an entry with so many commands.
+    /// Counts an entry with this many commands.
     pub fn proposed(&self, commands: usize) {
         self.entries.fetch_add(1, Ordering::Relaxed);
         self.commands.fetch_add(commands as u64, Ordering::Relaxed);
@@ -95,28 +95,28 @@ impl Counting {
         self.histograms.queue_seconds.observe(waited.as_secs_f64());
     }
 
-    /// Counts an entry that was applied so long after its proposal.
+    /// Records the time from an entry's proposal to its apply.
     pub fn applied(&self, after: Duration) {
         self.histograms.entry_seconds.observe(after.as_secs_f64());
     }
 
-    /// Counts the end of a round that took so long.
+    /// Records the duration of a finished round.
     pub fn confirmed(&self, after: Duration) {
         self.histograms.round_seconds.observe(after.as_secs_f64());
     }
 
-    /// Returns the histograms: clones are one.
+    /// Returns the histograms: clones share state.
     pub fn histograms(&self) -> &Histograms {
         &self.histograms
     }
 
-    /// Counts a round that so many reads share.
+    /// Counts a round shared by `reads` reads.
     pub fn confirming(&self, reads: usize) {
         self.rounds.fetch_add(1, Ordering::Relaxed);
         self.reads.fetch_add(reads as u64, Ordering::Relaxed);
     }
 
-    /// Counts answers to reads, of which so many said that there is nothing.
+    /// Counts read results and the misses among them.
     pub fn found(&self, answers: u64, misses: u64) {
         self.hits.fetch_add(answers - misses, Ordering::Relaxed);
         self.misses.fetch_add(misses, Ordering::Relaxed);
@@ -139,7 +139,7 @@ impl Counting {
         self.namespace_reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a round that the peers' word did not decide.
+    /// Counts a round that fell back to openraft.
     pub fn fell_back(&self) {
         self.fallbacks.fetch_add(1, Ordering::Relaxed);
     }

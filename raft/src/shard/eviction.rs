@@ -1,4 +1,4 @@
-//! How full a node is, and what room its shards make.
+//! Eviction: keeping a node's shards within its memory limit.
 //!
 //! ```text
 //!   bytes of all replicas here, memory_max --> by how much each may grow --> its leader, here or elsewhere
@@ -6,12 +6,11 @@
 //!   reads, as hashes ------------------------------------------------------> next entry: keep within that
 //! ```
 //!
-//! A leader says in each entry how many bytes the shard may have once it was applied; which keys go for that the
-//! state decides, on all replicas alike. While its node is full, what a shard writes takes the place of what it
-//! has. Each second a node that is half full also tells the leaders of all its replicas by how much they may grow, and
-//! asks a little back when it is nearly full: so shards that are written more get more, and a node with less memory than
-//! others is not overrun. What counts are the state's own bytes: memory that an allocator keeps for a while makes nobody
-//! evict more.
+//! The leader records in each entry the shard's byte budget after that entry; the state machine picks the keys to
+//! evict, identically on all replicas. On a full node, a shard's writes displace its own data. Every second, a node
+//! that is at least half full also tells the leaders of its replicas how much they may grow, and reclaims a little when
+//! nearly full. So shards with more writes get more memory, and a node with less memory than the others is not overrun.
+//! Only the state's own bytes count: memory retained by the allocator causes no eviction.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -27,32 +26,32 @@ use crate::data::keyspace::uses;
 use crate::limits;
 use crate::types::NodeId;
 
-/// How long what a node has asked for stands.
+/// For how many reporting intervals a node's growth limit is valid.
 const ASKED_STANDS: u32 = 3;
 
-/// What a shard's leader knows of room and of reads.
+/// A leader's view of memory budgets and recent reads.
 #[derive(Debug)]
 pub struct Evicting {
     replica: Arc<Replica>,
     told: Mutex<Told>,
-    /// Whether a node has asked for room of late: then reads matter, though this one has plenty.
+    /// Whether a node recently limited growth: reads then matter even if this node has room.
     is_asked: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Told {
-    /// How many bytes the shard may have because of a node, and since when.
+    /// The shard's byte budget from each node, and when it was set.
     asked: BTreeMap<NodeId, (u64, Instant)>,
-    /// The hashes of what was read.
+    /// Hashes of the keys read.
     reads: Vec<u32>,
     /// The same for namespaces, each with its index.
     namespace_reads: Vec<(u8, u32)>,
-    /// When an entry last told of reads.
+    /// When an entry last recorded reads.
     reads_told: Option<Instant>,
 }
 
 impl Evicting {
-    /// Returns that of a replica.
+    /// Creates a replica's state.
     pub fn new(replica: Arc<Replica>) -> Self {
         Self { replica, told: Mutex::default(), is_asked: AtomicBool::new(false) }
     }
@@ -62,7 +61,7 @@ impl Evicting {
         &self.replica
     }
 
-    /// Returns what the next entry says of room. It can tell of as many reads as these bytes hold.
+    /// Returns the next entry's eviction data, with as many reads as fit in `reads_bytes`.
     pub(super) fn next(&self, reads_bytes: usize) -> Option<Eviction> {
         let bytes = self.replica.bytes();
         let in_force = self.replica.capacity.in_force();
@@ -103,7 +102,7 @@ impl Evicting {
         }
     }
 
-    /// Notes which keys clients have found, while that matters.
+    /// Records read hits, while eviction needs them.
     pub(super) fn found<'a>(&self, keys: impl FnOnce() -> Vec<&'a [u8]>) {
         if !self.counts_reads() {
             return;
@@ -120,7 +119,7 @@ impl Evicting {
             && self.replica.capacity.policy().counts_uses()
     }
 
-    /// Whether an entry should be made though nobody writes.
+    /// Whether an entry is needed even without writes.
     fn is_due(&self) -> bool {
         let is_over_quota = self.replica.read().state.namespaces().over_quota().next().is_some();
         let bytes = self.replica.bytes();
@@ -136,7 +135,7 @@ impl Evicting {
 }
 
 impl Shard {
-    /// Notes by how much the shard may grow in the next second, as far as a node is concerned, or must shrink.
+    /// Records a node's limit on how much the shard may grow in the next second, or how much it must shrink.
     pub fn limit_growth(&self, node: NodeId, growth: i64) {
         let evicting = &self.inner.evicting;
         let bytes_max = self.state_bytes().saturating_add_signed(growth);
@@ -144,7 +143,7 @@ impl Shard {
         evicting.is_asked.store(true, Ordering::Relaxed);
     }
 
-    /// Sees to it that reads and room get into the log, though nobody writes.
+    /// Ensures that reads and the budget reach the log even without writes.
     pub fn make_room(&self) {
         if self.leads() && self.inner.evicting.is_due() {
             self.inner.proposer.tick();

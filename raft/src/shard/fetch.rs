@@ -1,9 +1,9 @@
-//! Help from a peer for a replica that has lost its snapshots (D3).
+//! Fetching a snapshot from a peer when a replica has lost its own (D3).
 //!
-//! The log below a snapshot is gone, so a replica none of whose snapshots can be read does not know
-//! what it promised: it must neither vote nor answer. Any peer's snapshot at or above what was
-//! purged will do, because snapshots hold only what is committed; no leader is needed. The replica
-//! asks for a manifest, pulls the chunks, publishes them as its own, and opens as after any start.
+//! The log below a snapshot is gone, so a replica with no readable snapshot does not know what it
+//! promised: it must neither vote nor answer. Any peer's snapshot at or above the purge point will
+//! do, because snapshots hold only committed state; no leader is needed. The replica asks for a
+//! manifest, pulls the chunks, publishes them as its own, and opens as after any start.
 //!
 //! ```text
 //!   manifest  1 | to u64 | 0, or 1 | log id: what was purged    answered by a manifest
@@ -28,7 +28,7 @@ use crate::types::{GroupId, LogPosition, ReplicaId};
 /// Asks which snapshot a peer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AskManifest {
-    /// It must reach at least as far as this.
+    /// The minimum position that it must cover.
     pub at_least: Option<LogPosition>,
 }
 
@@ -45,13 +45,13 @@ pub struct AskChunk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk(pub Bytes);
 
-/// Why a peer was no help.
+/// Why the fetch failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// It could not be asked, did not answer, or refused.
+    /// The peer was unreachable, silent, or refused.
     #[error("{0}")]
     Peer(String),
-    /// What it sent could not be kept.
+    /// The snapshot could not be stored.
     #[error("{0}")]
     Snapshot(#[from] SnapshotError),
 }
@@ -71,8 +71,8 @@ impl Decode for Chunk {
     }
 }
 
-/// Takes the snapshot that the replica `to`, on `peer`, has of the same group, if it reaches
-/// `at_least`, and publishes it here.
+/// Fetches this group's snapshot from replica `to` on `peer`, if it reaches `at_least`, and
+/// publishes it locally.
 pub async fn fetch(
     snapshots: &ShardSnapshots,
     peer: &Peer,

@@ -1,8 +1,8 @@
-//! Who leads, as a replica knows it.
+//! A replica's view of leadership.
 //!
 //! # Transfers
 //!
-//! Leadership goes where the leader says, without an election that anybody has to wait for.
+//! The leader hands over to a chosen successor, without waiting for an election timeout.
 //!
 //! ```text
 //!   leader                                          successor            another follower
@@ -13,16 +13,14 @@
 //!     follows <------------------------------------ leads
 //! ```
 //!
-//! From the first line to the last nobody can write, so what would make it long is checked before:
-//! the successor must vote, have answered just now, and lack next to nothing of the log. A transfer
-//! that fails all the same, because a message was lost, heals by itself: the old leader has stopped
-//! its heartbeats, so an ordinary election follows within two election timeouts. A message that
-//! comes late is void: it names the term that it belongs to.
+//! Writes are blocked throughout, so causes of delay are ruled out first: the successor must be a voter, have replied
+//! recently, and be nearly caught up. A transfer that still fails, because a message was lost, recovers by itself: the
+//! old leader has stopped its heartbeats, so a normal election follows within two election timeouts. A late message is
+//! ignored, because it carries its term.
 //!
-//! No write is put in doubt. Commands that come meanwhile were never part of an entry and take
-//! another route. An entry that is in flight is part of the successor's log, for the successor waits
-//! for it before it campaigns; so it is committed in the next term, and openraft, which keeps those
-//! who wait for a former leader's entries, answers them here.
+//! No write gets an unknown outcome. Commands that arrive meanwhile were never in an entry and are rerouted. An
+//! in-flight entry is in the successor's log, because the successor waits for it before campaigning; so it commits in
+//! the next term, and openraft, which keeps the waiters of a former leader's entries, replies to them here.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -40,7 +38,7 @@ use crate::types::{NodeId, ReplicaId, Role, Term};
 /// What a replica knows of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// What this replica is.
+    /// Its Raft state.
     pub state: ServerState,
     /// Who leads, as far as it knows.
     pub leader: Option<ReplicaId>,
@@ -73,8 +71,8 @@ impl Shard {
         }
     }
 
-    /// Returns the milliseconds since a majority last confirmed that this replica leads, if it does. Who
-    /// votes alone is its own majority, and sends nothing that others could answer.
+    /// Returns the milliseconds since a majority last confirmed that this replica leads, if it does. A sole voter is
+    /// its own majority and sends nothing to be acknowledged.
     pub fn confirmed_ms_ago(&self) -> Option<u64> {
         let metrics = self.inner.metrics.borrow_watched();
         let is_alone = voters(&metrics).iter().all(|set| *set == [self.me().node()]);
@@ -91,28 +89,28 @@ impl Shard {
         self.inner.metrics.borrow_watched().state == ServerState::Leader
     }
 
-    /// Has the replica send heartbeats, if it leads, to those whose last answer is older than half a
-    /// heartbeat's interval.
+    /// If this replica leads, sends heartbeats to followers whose last reply is older than half the heartbeat
+    /// interval.
     ///
-    /// It does not wait: beats that come while the replica is busy are one.
+    /// Does not block: calls made while the replica is busy are coalesced.
     pub fn beat(&self) {
         let leads = self.leads();
         if leads {
             self.inner.beat.notify_one();
         }
-        // All that openraft does on its ticks is to see whether an election is due, and they were most of what an idle
-        // replica cost. None is due within `election_min` of a leader's message: they are back on before that.
+        // openraft's ticks only check whether an election is due, yet were most of an idle replica's cost. None is due
+        // within `election_min` of a leader's message, and ticks resume before then.
         let heard = *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
         let is_led = heard.is_some_and(|at| at.elapsed() < self.inner.timers.answer());
         self.raft().runtime_config().tick(!leads && !is_led);
     }
 
-    /// Notes that a message of the leader came at this time, and was not refused for its term.
+    /// Records when a leader's message arrived that was not rejected for its term.
     pub fn heard_from_leader(&self, at: Instant) {
         *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
     }
 
-    /// Passes beats on to openraft, until the replica stops.
+    /// Forwards heartbeat triggers to openraft, until the replica stops.
     pub(super) async fn send_beats(self) {
         loop {
             self.inner.beat.notified().await;
@@ -127,9 +125,9 @@ impl Shard {
         self.leadership_changed_from(&self.leadership()).await;
     }
 
-    /// Waits until it is not `before`. For those who have acted on that: on another thread it may have changed since.
+    /// Waits until it differs from `before`: for callers that acted on that, which another thread may have changed.
     pub async fn leadership_changed_from(&self, before: &Leadership) {
-        // The other channel changes with each entry and tick, and a wait for it costs an idle shard.
+        // The other channel changes with each entry and tick, so waiting on it burdens an idle shard.
         let mut metrics = self.inner.server_metrics.clone();
         while *before == self.leadership() {
             if metrics.changed().await.is_err() {
@@ -139,7 +137,7 @@ impl Shard {
         }
     }
 
-    /// Returns the voters in force: one set, or two while the membership is joint.
+    /// Returns the voters in effect: one set, or two while the membership is joint.
     pub fn voters(&self) -> Vec<Vec<NodeId>> {
         voters(&self.inner.metrics.borrow_watched())
     }
@@ -158,14 +156,14 @@ pub struct Follower {
     pub replica: ReplicaId,
     /// Whether it votes.
     pub votes: bool,
-    /// Entries that it lacks, as far as it has said.
+    /// How many entries it lags, by its last reply.
     pub lag_entries: u64,
-    /// How old the newest of the leader's messages is that it has answered. `None`: none was.
+    /// Age of the newest leader message that it acknowledged. `None`: none yet.
     pub answered: Option<Duration>,
 }
 
 impl Follower {
-    /// Whether it has next to all of the log.
+    /// Whether it is nearly caught up.
     pub fn is_caught_up(&self) -> bool {
         self.lag_entries <= limits::TRANSFER_LAG_ENTRIES_MAX
     }
@@ -194,7 +192,7 @@ pub enum TransferFailure {
         /// Its node.
         node: NodeId,
     },
-    /// The replica lacks too much of the log. Nothing was done.
+    /// The replica lags too far behind. Nothing was done.
     #[error(
         "{node} lacks {entries} entries; at most {} may be missing",
         limits::TRANSFER_LAG_ENTRIES_MAX
@@ -205,7 +203,7 @@ pub enum TransferFailure {
         /// How many.
         entries: u64,
     },
-    /// It was asked to lead, and did not come to.
+    /// The target did not become leader in time.
     #[error("{node} was asked to lead and does not; {}", leads(*.leader))]
     TimedOut {
         /// The node that was to lead.
@@ -227,9 +225,9 @@ fn leads(leader: Option<NodeId>) -> String {
 }
 
 impl Shard {
-    /// Has the replica on `node` lead, if it is caught up. Does nothing if it leads already.
+    /// Transfers leadership to `node` if it is caught up. Does nothing if it already leads.
     ///
-    /// Until it leads, or did not come to, nothing is proposed here.
+    /// Proposals pause until the transfer succeeds or fails.
     pub async fn transfer_to(
         &self,
         node: NodeId,
@@ -242,15 +240,14 @@ impl Shard {
         self.hand_to(node, deadline).await
     }
 
-    /// Like [`Shard::transfer_to`], but to a replica that may have to catch up first: for a leader
-    /// that is going anyway.
+    /// Like [`Shard::transfer_to`], but the target may have to catch up first: for a leader that is leaving anyway.
     pub async fn hand_to(&self, node: NodeId, deadline: Instant) -> Result<(), TransferFailure> {
         let Some(Follower { replica, .. }) = self.candidate(node)? else { return Ok(()) };
         if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
             return Err(TransferFailure::Halted);
         }
         let settled = deadline.min(Instant::now() + 2 * self.inner.timers.election_max);
-        // What came of it shows in who leads.
+        // The result shows in who leads.
         drop(timeout_at(settled, self.led_by_another()).await);
         let leader = self.leadership().leader;
         if leader == Some(replica) {

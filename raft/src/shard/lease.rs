@@ -1,31 +1,31 @@
-//! Lease reads (D6): a leader that a majority has heard of a moment ago needs nobody to confirm it.
+//! Lease reads (D6): a leader recently acknowledged by a majority needs no quorum check.
 //!
-//! A follower that takes a leader's message supports it for one lease: till then it neither votes
-//! for another nor campaigns. So once a majority has answered messages that left at `t`, nobody else
-//! leads before `t + lease`, as long as clocks run at nearly the same rate:
+//! A follower that accepts a leader's message grants it a lease, during which it neither votes for
+//! another node nor campaigns. So once a majority has acknowledged messages sent at `t`, no other
+//! leader exists before `t + lease`, provided that clocks run at nearly the same rate:
 //!
 //! ```text
 //!   leader     t: sent ............. 2/3 lease |  confirms from here on
 //!   followers     | taken ............................... one lease |  may vote
 //! ```
 //!
-//! # What it rests on
+//! # Assumptions
 //!
 //! 1. *The shortest lease counts.* Nodes announce theirs in the handshake, before any of their
-//!    acknowledgements can arrive. A voter that has announced none gives none.
+//!    acknowledgements can arrive. A voter that announced none grants none.
 //! 2. *Monotonic clocks* of two nodes may differ in rate by up to a third.
-//! 3. *Suspension shows.* A machine that sleeps stops its monotonic clock and finds its boottime
-//!    ahead. The difference is read before and after the check; acknowledgements of what was sent
-//!    before it last changed do not count. A pause that a hypervisor hides from both clocks does not
-//!    show: this is the one assumption that the other kinds of reads do not make.
-//! 4. *Restarts keep promises*: see [`super::campaign`].
-//! 5. *Transfers end the lease.* The successor's election passes over the leases of the voters, so
-//!    openraft is asked, in the order of its messages: a leader that has named a successor refuses
-//!    from that moment on, for good.
+//! 3. *Suspension is detected.* A suspended machine's monotonic clock stops while its boottime
+//!    advances. The difference is read before and after the check; acknowledgements of messages sent
+//!    before it last changed are ignored. A pause that a hypervisor hides from both clocks goes
+//!    undetected: the one assumption that other kinds of read do not make.
+//! 4. *Restarts honour leases*: see [`super::campaign`].
+//! 5. *Transfers end the lease.* The successor's election overrides the voters' leases, so the check
+//!    goes through openraft, in message order: a leader that has named a successor refuses
+//!    permanently from then on.
 //! 6. *An acknowledgement counts for the message that it answers.* openraft's clock may run ahead of
 //!    that, so ours must agree: see [`super::network::AckTimes`].
 //!
-//! Where any of this is missing, the read is confirmed in full, never answered with less.
+//! If any of these does not hold, the read falls back to a full quorum check.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -38,8 +38,8 @@ use super::shared_answer::SharedAnswers;
 use crate::clock::Clock;
 use crate::mutant::Mutant;
 
-/// The difference of two clocks that are read one after the other is not exact. A sleep as short as
-/// this is far within the third of the lease that is left.
+/// Two clocks read in sequence give an inexact difference. A suspension this short is well within the
+/// remaining third of the lease.
 const SLEEP_UNSEEN_MAX: Duration = Duration::from_millis(2);
 
 /// Tells whether the machine was suspended.
@@ -53,7 +53,7 @@ pub struct SuspendDetector {
 struct Seen {
     /// Boottime less monotonic time: the time spent suspended.
     slept: Duration,
-    /// When that was found to be so.
+    /// When that was measured.
     at: Instant,
 }
 
@@ -85,13 +85,13 @@ fn slept(clock: &dyn Clock) -> Duration {
 pub struct Lease {
     /// Whose lease.
     pub shard: Shard,
-    /// Whether the clock that leases are measured with went on.
+    /// Detects whether the lease clock was suspended.
     pub wakefulness: SuspendDetector,
 }
 
 impl Lease {
-    /// Says to all that ask whether the lease holds, until the shard stops. Where it holds, the state
-    /// here reflects every write that was acknowledged before the question.
+    /// Answers lease checks until the shard stops. If the lease holds, the local state reflects every
+    /// write acknowledged before the check.
     pub async fn run(self, mut asked: SharedAnswers<bool>) {
         while let Some(waiting) = asked.next().await {
             let holds = self.holds().await;
@@ -101,7 +101,7 @@ impl Lease {
 
     async fn holds(&self) -> bool {
         if Mutant::LeaseTooLong.is_on() {
-            // openraft would refuse so long a lease, so it is not asked.
+            // openraft would refuse a lease this long, so it is bypassed.
             return self.shard.is_followed(|moment| moment.at.elapsed() < 10 * self.own());
         }
         let awake_since = self.wakefulness.since();
@@ -112,7 +112,7 @@ impl Lease {
         if !self.shard.is_followed(|moment| moment.at.elapsed() < age_max) {
             return false;
         }
-        // Had it slept since the first look, the acknowledgement may have seemed too young.
+        // After a suspension since the first check, the acknowledgement may look too recent.
         if awake_since != self.wakefulness.since() {
             return false;
         }
@@ -120,8 +120,8 @@ impl Lease {
         matches!(ready, Ok(Ok(_)))
     }
 
-    /// Returns how long ago the message may have left that a majority acknowledged. `None`: a voter
-    /// has not said how long it supports a leader.
+    /// Returns the maximum age of the message that a majority acknowledged. `None`: a voter has not
+    /// announced its lease duration.
     fn age_max(&self, awake_since: Instant) -> Option<Duration> {
         let voters = self.shard.voters().concat();
         let network = &self.shard.inner.network;
@@ -130,7 +130,7 @@ impl Lease {
         Some((lease * 2 / 3).min(awake_since.elapsed()))
     }
 
-    /// Returns how long this replica supports a leader.
+    /// Returns this replica's lease duration.
     fn own(&self) -> Duration {
         self.shard.inner.timers.election_max
     }

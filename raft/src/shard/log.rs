@@ -1,8 +1,8 @@
-//! The shard's log as openraft wants it: a thin coat over [`GroupLog`].
+//! openraft's log storage for a shard: a thin adapter over [`GroupLog`].
 //!
-//! Entries are readable as soon as they are appended and durable when openraft is told so. The
-//! queue of the log keeps the order of votes and entries, which openraft's safety rests on. Old entries come
-//! from the disk, piece by piece: a replica may have far more to apply than fits in memory.
+//! Entries are readable once appended, and durable when openraft is notified. The log's queue preserves the
+//! order of votes and entries, which openraft's safety depends on. Old entries are read from disk in
+//! batches: a replica may have far more to apply than fits in memory.
 
 use std::fmt::Debug;
 use std::io;
@@ -56,7 +56,7 @@ impl RaftLogReader<Types> for RaftLog {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         let entries = self.0.entries(first..end, PIECE_BYTES_MAX).await?;
-        // What follows a gap must not be taken for what follows the entry before it.
+        // Entries after a gap must not be mistaken for contiguous ones.
         let is_purged = entries.first().is_some_and(|entry| first < entry.position.index);
         if is_purged {
             return Ok(Vec::new());
@@ -131,7 +131,7 @@ fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
     first..end
 }
 
-/// Returns a callback that ends a wait. The waiter may have gone; then nobody needs to know.
+/// Returns a callback that wakes the waiter, if it is still there.
 fn signal(done: oneshot::Sender<()>) -> crate::wal::Done {
     Box::new(move || done.send(()).unwrap_or(()))
 }

@@ -1,4 +1,4 @@
-//! The two things that a client asks of a shard: change a key, look a key up.
+//! A shard's client interface: writes and reads.
 
 use std::io;
 use std::sync::Arc;
@@ -28,8 +28,7 @@ use crate::wal::Room;
 /// Why a shard did not carry out a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteFailure {
-    /// It was never appended, because this replica does not lead or is about to stop leading. It
-    /// may be routed anew.
+    /// It was never appended, because this replica does not lead or is about to stop leading. It may be rerouted.
     NotLeader,
     /// Too much is in flight; it was not queued.
     Overloaded(Overload),
@@ -39,14 +38,14 @@ pub enum WriteFailure {
     Unconfirmed,
     /// Its entry was discarded here, but may have survived elsewhere.
     LeaderChanged,
-    /// The replica stopped with it in its hands.
+    /// The replica stopped while processing it.
     Halted,
 }
 
 /// Why a shard did not look a key up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadFailure {
-    /// This replica could not confirm that it leads. The read may be routed anew.
+    /// This replica could not confirm that it leads. The read may be rerouted.
     NotLeader,
     /// Too many reads wait.
     Overloaded,
@@ -54,10 +53,9 @@ pub enum ReadFailure {
     Deadline,
     /// The key's slot is not the shard's. Epoch 0: the shard owns no slots yet.
     NotOwner(Epoch),
-    /// The state here is older than is allowed, and could not get fresher in time: so old at most,
-    /// or of unknown age.
+    /// The local state is too stale and could not be refreshed in time. Holds its maximum age, if known.
     TooStale(Option<Duration>),
-    /// The state here has not applied as many mutations as are asked for, and did not in time.
+    /// The local state did not reach the requested revision in time.
     Behind {
         /// How many it has applied.
         applied: Revision,
@@ -83,7 +81,7 @@ impl From<Unconfirmed> for ReadFailure {
 pub enum Query {
     /// What is stored under a key.
     Get(Key),
-    /// The answers of operations that only read. All keys are in one slot.
+    /// The results of read-only operations. All keys are in one slot.
     Run(Vec<Call>),
 }
 
@@ -103,18 +101,18 @@ pub struct Lookup {
 /// What was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// What a key holds, its revision and what is left of its time to live, if there is such a key.
+    /// The key's value, revision and remaining TTL, if the key exists.
     Value(Option<(Held, Revision, Option<TtlMs>)>),
-    /// What the operations answered, those first that had room.
+    /// The outputs of the operations: as many of the first ones as fit.
     Outputs(Vec<Output>),
 }
 
-/// What came of a lookup. The inner error is the deadline of a key that is present in the state but due by the leader's
-/// clock: the state must move on first.
+/// The result of a lookup. The inner error is the deadline of a key that is still in the state but expired by the
+/// leader's clock: the state's time must advance first.
 type Looked = Result<Result<Lookup, LogTime>, ReadFailure>;
 
 impl Lookup {
-    /// Returns how many answers it has, and how many of them say that there is nothing.
+    /// Returns the number of results, and of misses among them.
     fn found_and_missed(&self) -> (u64, u64) {
         match &self.found {
             Found::Value(value) => (1, value.is_none().into()),
@@ -125,7 +123,7 @@ impl Lookup {
         }
     }
 
-    /// Returns the keys of a query that there are.
+    /// Returns the query's keys that exist.
     fn keys_found<'a>(&self, query: &'a Query) -> Vec<&'a [u8]> {
         match (query, &self.found) {
             (Query::Get(key), Found::Value(Some(_))) => vec![key.as_bytes()],
@@ -155,7 +153,7 @@ impl Shard {
         self.inner.counts.found(answers, misses);
     }
 
-    /// Waits until the fate of every command that was proposed here is known.
+    /// Waits until the outcome of every command proposed here is known.
     pub async fn settled(&self) {
         self.inner.proposer.settled().await;
     }
@@ -205,7 +203,7 @@ impl Shard {
         }
     }
 
-    /// Looks a key up on the strength of the lease alone. `None`: it does not hold.
+    /// Looks a key up under the lease alone. `None`: the lease does not hold.
     pub async fn read_by_lease(
         &self,
         query: &Query,
@@ -225,7 +223,7 @@ impl Shard {
         }
     }
 
-    /// Waits until the state here reflects all that was acknowledged or shown before the call.
+    /// Waits until the local state reflects everything acknowledged or read before the call.
     pub async fn confirm(&self, deadline: Instant) -> Result<(), ReadFailure> {
         match tokio::time::timeout_at(deadline, self.confirm_state()).await {
             Ok(confirmed) => Ok(confirmed?),
@@ -233,7 +231,7 @@ impl Shard {
         }
     }
 
-    /// Looks something up in the state as it is. What is shown of a time to live is at least 1 ms.
+    /// Reads the current local state. A reported TTL is at least 1 ms.
     pub(super) async fn look_up(
         &self,
         query: &Query,
@@ -243,7 +241,7 @@ impl Shard {
         Ok(found.expect("what exists now is not due"))
     }
 
-    /// Looks something up as of the leader's clock, which only a time to live needs.
+    /// Reads as of the leader's clock, which matters only for TTLs.
     pub(super) async fn look_up_as_of(
         &self,
         query: &Query,
@@ -264,13 +262,13 @@ impl Shard {
             return Box::pin(self.run_long(calls[0].clone(), stamp, given, deadline)).await;
         }
         if outputs.len() < calls.len() {
-            // Its client comes back at once for the rest.
+            // The client will request the rest immediately.
             tokio::task::yield_now().await;
         }
         looked
     }
 
-    /// Carries out a call that takes long, on a view and off the runtime: it holds up neither writes nor other clients.
+    /// Runs a slow call on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
     async fn run_long(
         &self,
         call: Call,
@@ -285,15 +283,15 @@ impl Shard {
         let view = self.content().state.clone();
         let stamp = stamp(&view);
         let running = self.inner.replica.thread().run(move || {
-            // Held here, for the work goes on when its client has gone.
+            // Held here because the work continues if the client disconnects.
             let _permit = permit;
             Ok::<_, io::Error>(run(&view, &[call], stamp, given))
         });
         running.await.expect("a panic in a read is one of its request")
     }
 
-    /// Decides a condition by the state here, as a mutant does, and takes it off where it holds; of a
-    /// transaction all of them, where all hold.
+    /// For a mutant: evaluates a condition on the local state and removes it if it holds; for a transaction, removes
+    /// all conditions if all hold.
     fn decide_here(&self, mut command: Command) -> Command {
         if let Command::Put { key, condition, .. } | Command::Delete { key, condition } =
             &mut command
@@ -335,7 +333,7 @@ impl Shard {
         command
     }
 
-    /// Has the state move past `due`.
+    /// Advances the state's time past `due`.
     pub(super) async fn pass(&self, due: LogTime, deadline: Instant) -> Result<(), ReadFailure> {
         self.inner.proposer.tick();
         self.passed(due, deadline).await
@@ -390,7 +388,7 @@ fn owned<'a>(state: &'a State, key: &Key) -> Result<Option<&'a Stored>, ReadFail
 mod tests {
     use super::*;
 
-    /// What catches the mutant `stale-slot-map`, which no client can see while no slot moves.
+    /// Catches the mutant `stale-slot-map`, which clients cannot observe unless a slot moves.
     #[test]
     fn a_slot_that_is_not_owned_is_not_looked_up() {
         let key = Key::try_from(bytes::Bytes::from_static(b"k")).expect("a short key");

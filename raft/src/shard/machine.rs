@@ -1,5 +1,5 @@
-//! The face of [`State`](crate::state::State) that openraft drives. It decodes, locks and replies; every decision is in
-//! `State`.
+//! The adapter over [`State`](crate::state::State) that openraft drives. It decodes, locks and replies; every decision
+//! is in `State`.
 //!
 //! Readers take the lock for one lookup, apply for one batch; nobody awaits under it. A snapshot
 //! is built from an O(1) copy, so it stalls neither.
@@ -33,33 +33,33 @@ use crate::types::{GroupId, LogPosition, LogTime, Revision};
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
 type RaftSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
-/// Most entries applied under one lock. Room for as many is made each time, so few are better than many.
+/// Most entries applied under one lock. Kept small, because space for this many is allocated each time.
 const APPLY_ENTRIES_MAX: usize = 32;
 
-/// One node's copy of one shard, shared by those who apply and those who read.
+/// One node's copy of one shard, shared by apply and readers.
 pub struct Replica {
     /// Whose copy this is.
     pub group: GroupId,
     content: RwLock<Content>,
-    /// The state's bytes as of the last batch, for those who add up many replicas.
+    /// The state's bytes as of the last batch, for summing over replicas.
     bytes: AtomicU64,
-    /// What all replicas of the node hold.
+    /// The node's total memory usage.
     pub(super) capacity: Capacity,
     evicted: AtomicU64,
     expired: AtomicU64,
     applied: watch::Sender<Progress>,
     halted: OnceLock<String>,
-    /// Where a state that is not needed any more is freed.
+    /// The thread that frees discarded states.
     thread: Thread,
-    /// Who waits for keys to change.
+    /// Waiters for key changes.
     pub waits: KeyWaits,
     /// Its recent events.
     pub history: Arc<History>,
-    /// Seconds for which entries held the state, batch by batch.
+    /// Seconds for which each batch held the state's lock.
     pub(super) apply_seconds: Histogram,
 }
 
-/// How far a replica has come, for those who wait.
+/// A replica's apply progress, for waiters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The last entry applied.
@@ -105,12 +105,12 @@ impl Replica {
         self.capacity.replace(before, bytes);
     }
 
-    /// Returns how many keys it has removed to make room since the node started.
+    /// Returns how many keys it has evicted since the node started.
     pub fn evicted(&self) -> u64 {
         self.evicted.load(Ordering::Relaxed)
     }
 
-    /// Returns how many it has removed because their time was over.
+    /// Returns how many keys it has expired.
     pub fn expired(&self) -> u64 {
         self.expired.load(Ordering::Relaxed)
     }
@@ -131,7 +131,7 @@ impl Replica {
         self.applied.subscribe()
     }
 
-    /// Returns where work belongs that takes long.
+    /// Returns the thread for slow work.
     pub fn thread(&self) -> Thread {
         self.thread
     }
@@ -151,7 +151,7 @@ impl Replica {
         self.content.write().expect("a panic while applying ends the replica")
     }
 
-    /// Puts `content` in the place of all that was there, which is returned.
+    /// Replaces the content and returns the old one.
     fn replace(&self, content: Content) -> Content {
         let progress = Progress::of(&content);
         self.count_bytes(content.state.bytes());
@@ -182,7 +182,7 @@ impl Progress {
     }
 }
 
-/// What openraft drives: the replica and the place of its snapshots.
+/// What openraft drives: the replica and its snapshot store.
 #[derive(Clone, Debug)]
 pub struct Machine {
     /// The replica.
@@ -191,12 +191,12 @@ pub struct Machine {
     pub snapshots: ShardSnapshots,
     /// The shard's clock, which follows what is applied.
     pub time: Arc<ShardTime>,
-    /// Whose turn it is to build a snapshot.
+    /// The node's snapshot queue.
     pub turns: SnapshotQueue,
 }
 
 impl Machine {
-    /// Applies entries under one lock, so that no reader sees half of a batch, and answers after.
+    /// Applies entries under one lock, so that no reader sees half of a batch, then replies.
     fn apply_batch(&self, batch: Vec<io::Result<EntryResponder<Types>>>) -> io::Result<()> {
         let mut answers = Vec::with_capacity(batch.len());
         let wall = || LogTime(self.time.clock().wall_ms());
@@ -223,7 +223,7 @@ impl Machine {
         }
         let progress = Progress::of(&content);
         self.replica.count_bytes(content.state.bytes());
-        // First: those who wait for progress lock the content while they look at it.
+        // Unlock first: waiters lock the content while they hold the progress value.
         drop(content);
         self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
         self.time.observe_applied(progress.now);
@@ -278,10 +278,10 @@ impl RaftStateMachine<Types> for Machine {
 impl RaftSnapshotBuilder<Types> for Machine {
     type SnapshotData = SnapshotData;
 
-    /// Returns a snapshot that is durable and published: the log below it may then go.
+    /// Returns a snapshot that is durable and published: the log below it can be purged.
     ///
-    /// The shard saves its snapshots itself and then has openraft adopt them here, because an
-    /// error here would end the replica and a disk without room for a snapshot must not.
+    /// The shard saves its snapshots itself and then has openraft adopt them here, because an error here would stop the
+    /// replica, and a full disk must not do that.
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         if let Some(ready) = self.snapshots.take_ready().await? {
             return Ok(ready);

@@ -1,22 +1,22 @@
-//! Who votes in a shard, and how that changes (invariant 9): a step at a time, through joint
-//! consensus, and only while a majority of the voters before and after can be reached.
+//! Membership changes (invariant 9): a step at a time, through joint consensus, and only while a
+//! majority of both the old and the new voters is reachable.
 //!
 //! ```text
-//!   learner     new replicas are sent all there is, and do not vote yet
+//!   learner     new replicas receive all data, and do not vote yet
 //!     |         wait: they are caught up, and a majority of old and new answers
 //!   joint       what is committed needs a majority of the old voters and one of the new
 //!     |
-//!   uniform     the new voters alone; then those who have no place any more are let go
+//!   uniform     the new voters alone; then replicas that are no longer wanted are removed
 //! ```
 //!
-//! A leader that is to go hands over first, and its successor goes on. Each step may be the last
-//! that this leader takes: the next one sees in the membership how far it has come.
+//! A leader that is being removed transfers leadership first, and its successor continues. Any step
+//! may be a leader's last: the next leader sees the progress in the membership.
 //!
 //! # What a step is based on
 //!
-//! Whoever wants new members reads what the membership is, then finds out what it should be, then
-//! takes a step. Each step is void if meanwhile another leader was elected or the membership
-//! changed, so what it should be was found out by this very leader, in this very term.
+//! The caller reads the current membership, then determines the target, then takes a step. The step
+//! is rejected if the leader or the membership changed meanwhile, so the target was always
+//! determined by this leader in this term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ use super::leadership::Follower;
 use super::types::RaftVote;
 use crate::types::ReplicaId;
 
-/// Who should be in a group.
+/// A group's target membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     /// Those that vote.
@@ -41,23 +41,23 @@ pub struct Members {
     pub learners: BTreeSet<ReplicaId>,
 }
 
-/// The membership in force, as the leader of one term knows it.
+/// The membership in effect, as the leader of one term knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveMembership {
     vote: RaftVote,
     stored: Membership,
 }
 
-/// What came of a step.
+/// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// There was none to take: the members are those that are wanted.
+    /// No step was needed: the membership matches the target.
     There,
     /// It was taken. There may be another.
     Taken,
-    /// It has to wait, for this.
+    /// Blocked, for this reason.
     Waits(String),
-    /// It has to wait for a replica that is to vote, and does not answer.
+    /// Blocked on a future voter that does not respond.
     Silent(ReplicaId),
 }
 
@@ -86,14 +86,14 @@ impl EffectiveMembership {
         self.stored.membership().nodes().map(|(id, _)| ReplicaId(*id)).collect()
     }
 
-    /// Whether these are the members, and nobody else.
+    /// Whether the membership is exactly `wanted`.
     pub fn is(&self, wanted: &Members) -> bool {
         self.voters().as_ref() == Some(&wanted.voters) && self.replicas() == wanted.all()
     }
 }
 
 impl Shard {
-    /// Returns the membership in force, if this replica leads.
+    /// Returns the membership in effect, if this replica leads.
     pub fn in_force(&self) -> Option<EffectiveMembership> {
         let metrics = self.inner.metrics.borrow_watched();
         let leads = metrics.state == ServerState::Leader && metrics.vote.committed;
@@ -109,7 +109,7 @@ impl Shard {
         metrics.membership_config.membership().nodes().map(|(id, _)| ReplicaId(*id)).collect()
     }
 
-    /// Returns whether `seen` is committed, and still in force in a term that a majority confirms
+    /// Returns whether `seen` is committed, and still in effect in a term that a majority confirms
     /// now.
     pub async fn is_settled(&self, seen: &EffectiveMembership, deadline: Instant) -> bool {
         self.confirm(deadline).await.is_ok()
@@ -121,7 +121,7 @@ impl Shard {
     ///
     /// # Errors
     ///
-    /// Why it may not have been taken. Nothing is half done that the next call does not see.
+    /// Why the step may not have been taken. The next call sees any partial progress.
     pub async fn take_step(
         &self,
         seen: &EffectiveMembership,
@@ -142,7 +142,7 @@ impl Shard {
             if let Some(waits) = self.not_yet(seen, wanted) {
                 return Ok(waits);
             }
-            // Who was elected in the middle of a change that lets it go can only finish it.
+            // A leader elected during a change that removes it can only finish that change.
             if seen.voters().is_some() && !wanted.voters.contains(&self.me()) {
                 return self.leave_to_another(seen, wanted, deadline).await;
             }
@@ -171,7 +171,7 @@ impl Shard {
         changed.map(|_response| Step::Taken).map_err(|error| error.to_string())
     }
 
-    /// Returns what a change of the voters has to wait for, if it has to.
+    /// Returns what blocks a change of voters, if anything.
     fn not_yet(&self, seen: &EffectiveMembership, wanted: &Members) -> Option<Step> {
         let followers: BTreeMap<ReplicaId, Follower> =
             self.followers()?.into_iter().map(|it| (it.replica, it)).collect();
@@ -198,7 +198,7 @@ impl Shard {
         lacking.map(|set| Step::Waits(format!("no majority of {} answers", names(set))))
     }
 
-    /// Has a replica lead that is to stay.
+    /// Transfers leadership to a replica that stays.
     async fn leave_to_another(
         &self,
         seen: &EffectiveMembership,

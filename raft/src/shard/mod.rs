@@ -109,8 +109,8 @@ pub struct Timers {
 }
 
 impl Timers {
-    /// Returns how long another node may take to answer a heartbeat, or what else is asked of it at
-    /// once: the way there and back, and a sync.
+    /// Returns the timeout for a peer's reply to a heartbeat or another immediate request: a round
+    /// trip and a sync.
     pub fn answer(self) -> Duration {
         self.election_min / 2
     }
@@ -131,30 +131,29 @@ pub struct Parts {
     pub snapshots: ShardSnapshots,
     /// What the newest snapshot holds.
     pub content: Content,
-    /// The way to the other replicas.
+    /// Connections to the other replicas.
     pub network: Network,
     /// Where log time comes from.
     pub time: Arc<ShardTime>,
-    /// The longest time for which a leader may count on this replica, whichever process of this
-    /// node gave its support.
+    /// The longest lease that this replica may have granted, in this process or an earlier one.
     pub promised: Duration,
-    /// Told when reads wait for the node to confirm them.
+    /// Notified when reads are waiting for a quorum check.
     pub reads_wait: Arc<Notify>,
     /// The groups that the log asks to snapshot.
     pub pressure: watch::Receiver<Pressure>,
-    /// The pace of the node's entries.
+    /// Aligns the proposals of the node's shards.
     pub pacer: Pacer,
-    /// A permit for each read of the node that may be carried out beside the runtimes.
+    /// Permits for the node's slow reads, which run off the runtimes.
     pub long_reads: Arc<Semaphore>,
-    /// Whose turn it is on the node to build a snapshot.
+    /// The node's snapshot queue.
     pub turns: SnapshotQueue,
-    /// What the node's replicas hold, and may.
+    /// The node's memory usage and limit.
     pub capacity: Capacity,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
 }
 
-/// A replica of one shard, and all that it takes to serve it. Cheap to clone; all clones are one.
+/// A replica of one shard, and all that it takes to serve it. Cheap to clone; clones share state.
 #[derive(Clone, Debug)]
 pub struct Shard {
     inner: Arc<Inner>,
@@ -184,11 +183,11 @@ struct Inner {
     served: tokio::sync::Mutex<Option<SnapshotData>>,
     counts: Arc<Counting>,
     timers: Timers,
-    /// Rung when the leader's process seems to be gone.
+    /// Notified when the leader's process seems to be gone.
     lost_leader: Notify,
-    /// Rung when heartbeats are due.
+    /// Notified when heartbeats are due.
     beat: Notify,
-    /// When the last message came of a leader that this replica follows.
+    /// When the current leader's last message arrived.
     leader_heard: Mutex<Option<Instant>>,
     snapshot_askers: mpsc::Sender<compaction::SnapshotRequester>,
     turns: SnapshotQueue,
@@ -218,8 +217,8 @@ pub enum ShardError {
 }
 
 impl Shard {
-    /// Starts the replica. It sends its heartbeats when told to: call [`Shard::beat`] once in a
-    /// heartbeat's interval.
+    /// Starts the replica. The caller drives heartbeats: call [`Shard::beat`] once per heartbeat
+    /// interval.
     pub async fn open(parts: Parts) -> Result<Self, ShardError> {
         let Parts { group, me, timers, log, snapshots, content, network, time, .. } = parts;
         let guard = RestartGuard::new(&log.state(), parts.promised);
@@ -287,7 +286,7 @@ impl Shard {
         Ok(shard)
     }
 
-    /// Starts the tasks that no client waits for.
+    /// Starts the background tasks.
     fn start_upkeep(
         &self,
         pressure: watch::Receiver<Pressure>,
@@ -361,7 +360,7 @@ impl Shard {
         Counts { evicted, expired, ..self.inner.counts.read() }
     }
 
-    /// Returns how its entries and rounds went.
+    /// Returns its entry and round histograms.
     pub fn histograms(&self) -> &Histograms {
         self.inner.counts.histograms()
     }
@@ -371,7 +370,7 @@ impl Shard {
         &self.inner.replica.apply_seconds
     }
 
-    /// Founds the group with these replicas. Idempotent: a group that exists stays as it is.
+    /// Initialises the group with these replicas. Idempotent: an existing group is left unchanged.
     pub async fn found(&self, replicas: &[ReplicaId]) -> Result<(), ShardError> {
         let nodes: BTreeMap<u64, EmptyNode> =
             replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect();
@@ -388,7 +387,7 @@ impl Shard {
         }
     }
 
-    /// Whether the replica has neither voted nor any log: nobody has founded its group through it.
+    /// Whether the replica has no vote and no log: its group was not initialised through it.
     pub fn is_blank(&self) -> bool {
         let state = self.inner.log.state();
         state.vote.is_none() && state.last.is_none()
@@ -405,7 +404,7 @@ impl Shard {
         }
     }
 
-    /// Stops the replica. Commands in its hands are lost to their clients.
+    /// Stops the replica. Pending commands get no reply.
     pub async fn stop(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.group(), %error, "the replica did not stop cleanly");
@@ -413,9 +412,9 @@ impl Shard {
         let tasks = std::mem::take(&mut *self.tasks());
         tasks.iter().for_each(Task::abort);
         self.inner.reads.close();
-        // Nothing is applied here any more: whoever waits for a key must do so elsewhere.
+        // Nothing more is applied here, so key waiters must move to another replica.
         self.inner.replica.waits.wake_all();
-        // One may still be at work on another thread, and the caller may be about to erase the log.
+        // A task may still run on another thread, and the caller may be about to erase the log.
         join_all(tasks).await;
     }
 
@@ -439,12 +438,12 @@ fn config(timers: Timers, guard: RestartGuard) -> Result<Config, ShardError> {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: "steadfast".into(),
-        // Each group would beat at times of its own; the node beats for all of them at once. So the
-        // interval is only what openraft derives from it: how long an answer may take.
+        // The node triggers heartbeats for all groups at once, instead of each on its own timer. So
+        // the interval only sets openraft's reply timeout.
         enable_heartbeat: false,
         heartbeat_interval: ms(timers.answer()),
-        // A beat skips a follower that has answered for entries in the meantime. Half an interval,
-        // so that a beat which comes a little early is not skipped for the beat before it.
+        // Skip followers that recently acknowledged entries. Half an interval, so that a slightly
+        // early heartbeat is not suppressed by the previous one.
         heartbeat_min_interval: Some(ms(timers.heartbeat / 2).max(1)),
         election_timeout_min: ms(timers.election_min),
         election_timeout_max: ms(timers.election_max),
@@ -457,8 +456,8 @@ fn config(timers: Timers, guard: RestartGuard) -> Result<Config, ShardError> {
         enable_elect: !guard.is_up(),
         // Unsafe where the committed position may be lost, and ours is written without a sync.
         enable_leader_restore: Some(false),
-        // A follower that takes back what it answered for is condemned, see [`network`]. Should one
-        // slip through, it is better sent all of it again than left without.
+        // A follower that loses acknowledged entries is stopped, see [`network`]. If one goes
+        // undetected, resending the entries is better than leaving it without them.
         allow_log_reversion: Some(true),
         ..Config::default()
     }

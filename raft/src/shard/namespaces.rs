@@ -7,13 +7,13 @@ use crate::command::call::Output;
 /// The counts of one namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceCounts {
-    /// Reads answered here that found something.
+    /// Reads served here that were hits.
     pub hits: u64,
-    /// Those that found nothing.
+    /// Those that were misses.
     pub misses: u64,
     /// Its keys.
     pub keys: u64,
-    /// The bytes that they count for.
+    /// Their accounted bytes.
     pub bytes: u64,
     /// Keys evicted since it was created.
     pub evicted: u64,

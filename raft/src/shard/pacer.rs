@@ -1,4 +1,4 @@
-//! The pace of a node's entries: shards that have commands propose them together.
+//! Group commit across shards: a node's shards propose their entries together.
 //!
 //! ```text
 //!   s1: commands --> turn --> entry --+
@@ -6,28 +6,28 @@
 //!   s3: its entry is outstanding: it is not here, and nobody waits for it
 //! ```
 //!
-//! An entry costs about the same whatever is in it, so it should hold the commands of all clients
-//! that are busy. Those that were answered together send their next commands at about the same time.
-//! An entry that left with the first of these would make the others wait for a whole round of the disk,
-//! and they would go on taking turns for ever:
+//! An entry costs about the same whatever it contains, so it should batch the commands of all active clients.
+//! Clients that got their replies together send their next commands at about the same time. Proposing on the
+//! first of these would make the others wait a whole disk round, and the two groups would alternate
+//! indefinitely:
 //!
 //! ```text
 //!   left at once     [ a b ] ... answered ... [ c d ] ... answered ... [ a b ] ...
 //!   waited a little  [ a b ] ... answered ... [ a b c d ] ... answered ... [ a b c d ] ...
 //! ```
 //!
-//! So a round waits until as many are there as were queued when entries were answered, and as were answered
-//! themselves.
+//! So a round waits until the queued commands number those that were queued when the replies went out, plus
+//! those that were replied to.
 //!
 //! # Invariants
 //!
-//! - A lone client is never made to wait: who was answered is one, and it is here.
-//! - A round ends once the last answer is a quarter of an entry's time ago: clients that come back do so
-//!   at once, and others need no waiting for.
-//! - Nobody waits longer than [`limits::ROUND_WAIT_MAX`], also while other shards go on to answer. Both times
-//!   are kept by a timer, which may be two milliseconds late. To look at a clock again and again would be more
-//!   exact, and take the processor from those that are waited for.
-//! - Whoever waits can end the round, so one that goes away holds nobody.
+//! - A single client never waits: one command is expected, and it has arrived.
+//! - A round ends a quarter of an entry's latency after the last reply: clients that return do so at once, and
+//!   others are not worth waiting for.
+//! - No wait exceeds [`limits::ROUND_WAIT_MAX`], even while other shards keep replying. Both limits use a
+//!   timer, which may be two milliseconds late. Polling a clock would be more exact, but would take CPU time
+//!   from the clients being waited for.
+//! - Any waiter can end the round, so a cancelled one blocks no other.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -37,23 +37,23 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::limits;
 
-/// The pace that the shards of a node share. Cheap to clone; all clones are one.
+/// The pacer shared by a node's shards. Cheap to clone; clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct Pacer {
     round: Arc<Mutex<Round>>,
-    /// Wakes who waits when the round is complete, has left, or is to leave at another time.
+    /// Wakes waiters when the round is complete, is released, or gets a new deadline.
     news: Arc<Notify>,
 }
 
-/// The round that gathers.
+/// The round being collected.
 #[derive(Debug, Default)]
 struct Round {
     number: u64,
     /// Commands queued at all shards.
     queued: usize,
-    /// How many will be once all are back that were answered since the last round left.
+    /// The expected count once all clients answered since the last round have returned.
     expected: usize,
-    /// Until when they are waited for.
+    /// The deadline for waiting for them.
     until: Option<Instant>,
 }
 
@@ -69,15 +69,15 @@ impl Pacer {
         }
     }
 
-    /// Counts commands that a shard took off its queue, to propose them or to give them up.
+    /// Counts commands that a shard took off its queue, to propose them or to drop them.
     pub(super) fn dequeued(&self, commands: usize) {
         let mut round = self.round();
         round.queued -= commands;
-        // They may have been counted among those to come, too, if an answer came since the round left.
+        // They may also be counted as expected, if a reply went out since the last round.
         round.expected = round.expected.saturating_sub(commands);
     }
 
-    /// Notes that the clients of an entry are about to have their answers, `took` after it was proposed.
+    /// Records that an entry's clients are about to get their replies, `took` after it was proposed.
     pub(super) fn answered(&self, commands: usize, took: Duration) {
         // A tick has no clients.
         if commands == 0 {
@@ -85,12 +85,12 @@ impl Pacer {
         }
         let wait = limits::ROUND_WAIT_MAX.min(took / limits::ROUND_WAIT_PART);
         self.round().expect(commands, Instant::now() + wait);
-        // After a quick entry who waits already waits less long.
+        // A fast entry shortens the wait of existing waiters.
         self.news.notify_waiters();
     }
 
-    /// Waits until the round that gathers now leaves. A shard calls it when it has a command and no
-    /// entry outstanding.
+    /// Waits until the round being collected is released. A shard calls it when it has a command and no entry
+    /// outstanding.
     pub(super) async fn turn(&self) {
         let number = self.round().number;
         let latest = Instant::now() + limits::ROUND_WAIT_MAX;
@@ -98,10 +98,10 @@ impl Pacer {
             let mut news = std::pin::pin!(self.news.notified());
             news.as_mut().enable();
             let Some(until) = self.round().gathers(number, latest) else {
-                // Whoever else waits leaves too, though its own time may not be over.
+                // Release the other waiters too, even before their deadlines.
                 return self.news.notify_waiters();
             };
-            // Either way the next look tells whether it may leave.
+            // Either way, the next iteration checks for release.
             drop(timeout_at(until, news).await);
         }
     }
@@ -122,8 +122,8 @@ impl Round {
         self.until = Some(until);
     }
 
-    /// Returns until when round `number` gathers, at `latest`; or nothing if it has left, after letting
-    /// it leave if it is time.
+    /// Returns the deadline of round `number`, capped at `latest`, or `None` once it is released. Releases it
+    /// if it is due.
     fn gathers(&mut self, number: u64, latest: Instant) -> Option<Instant> {
         if number != self.number {
             return None;
@@ -144,14 +144,14 @@ mod tests {
 
     use super::*;
 
-    /// What the entries of these tests take.
+    /// Entry latency in these tests.
     const ENTRY: Duration = Duration::from_millis(8);
 
     fn queue(pacer: &Pacer, commands: usize) {
         (0..commands).for_each(|_| pacer.queued());
     }
 
-    /// Has a round of so many commands leave, and answers them.
+    /// Runs a round of `commands` commands, and replies to them.
     async fn round(pacer: &Pacer, commands: usize) {
         queue(pacer, commands);
         pacer.turn().await;

@@ -1,23 +1,21 @@
-//! The way of a command into the log: admitted, batched, proposed, answered.
+//! The write path: commands are admitted, batched, proposed and answered.
 //!
 //! ```text
 //!   submit --> queue --> turn --> [ one entry: many commands ] --> openraft --> apply --> each its
 //!   (bounded)                     at most one in flight                                  reply
 //! ```
 //!
-//! While an entry is in flight, the commands that arrive gather for the next one; then the shard
-//! waits for its turn, which it shares with the node's other shards ([`Pacer`]). So a lone client
-//! waits for nobody, and sixty-four clients share one entry, one write and one fsync. Commands go
-//! into entries, and entries into the log, in the order of submission (D17).
+//! While an entry is in flight, arriving commands are batched for the next one; then the shard waits for its turn,
+//! shared with the node's other shards ([`Pacer`]). So a single client never waits, and sixty-four clients share one
+//! entry, one write and one fsync. Commands enter entries, and entries the log, in submission order (D17).
 //!
-//! A command whose client gave up is dropped while it is in the queue, and then it was certainly
-//! not applied; once it is part of an entry its fate is unknown until the reply comes. The two are
-//! told apart by [`Ticket`], which exactly one side takes.
+//! A queued command whose client gave up is dropped, and so certainly not applied; once it is in an entry, its outcome
+//! is unknown until the reply. [`Ticket`], which exactly one side takes, distinguishes the two cases.
 //!
 //! # Errors
 //!
-//! What openraft's errors say about a write. One table, without a wildcard: an upgrade that adds a
-//! variant fails to compile until someone decides whether it may have taken effect (D1, D7).
+//! One match, without a wildcard, classifies openraft's write errors: an upgrade that adds a variant fails to compile
+//! until someone decides whether it may have taken effect (D1, D7).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -44,7 +42,7 @@ use crate::state::effects::{Effects, ScriptReply};
 use crate::types::{LogTime, Term};
 use crate::wal::Room;
 
-/// Bytes of an entry besides its commands and what it tells of reads.
+/// Bytes of an entry besides its commands and its recorded reads.
 const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
 
 /// Decides who owns a queued command: its client, who may still withdraw it, or the log.
@@ -52,7 +50,7 @@ const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
 pub struct Ticket(Arc<AtomicBool>);
 
 impl Ticket {
-    /// Takes the command. Returns whether nobody had before.
+    /// Claims the command. Returns whether it was unclaimed.
     pub fn take(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
@@ -69,7 +67,7 @@ pub struct Done {
     pub proposed: Instant,
 }
 
-/// Whom a reply goes to.
+/// A client's reply channel.
 type Client = oneshot::Sender<Result<Done, ProposalError>>;
 
 /// A queued command.
@@ -79,7 +77,7 @@ struct Proposal {
     waiting: Waiting,
 }
 
-/// Who waits for what becomes of a command, and what is held until then.
+/// A command's waiting client, and the resources held until the reply.
 #[derive(Debug)]
 struct Waiting {
     since: Instant,
@@ -89,7 +87,7 @@ struct Waiting {
     reply: Client,
 }
 
-/// A command on its way.
+/// A submitted command.
 #[derive(Debug)]
 pub struct Submitted {
     /// Withdraws the command, if taken before the log takes it.
@@ -98,7 +96,7 @@ pub struct Submitted {
     pub reply: oneshot::Receiver<Result<Done, ProposalError>>,
 }
 
-/// The bound that a command met.
+/// The limit that a command hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Overload {
     /// Too many commands.
@@ -107,7 +105,7 @@ pub enum Overload {
     Bytes,
 }
 
-/// The commands that are queued or part of an entry whose fate is unknown.
+/// The commands that are queued or part of an entry whose outcome is unknown.
 #[derive(Debug, Default)]
 struct Held {
     bytes: AtomicUsize,
@@ -191,7 +189,7 @@ pub fn queue(
 }
 
 impl Proposer {
-    /// Queues a command that the log has room for, unless a bound is met.
+    /// Queues a command that the log has room for, unless a limit is hit.
     pub fn submit(&self, command: Command, room: Room) -> Result<Submitted, Overload> {
         let bytes = codec::command_bytes(&command);
         if !self.held.take(bytes) {
@@ -208,19 +206,19 @@ impl Proposer {
             self.pacer.dequeued(1);
             self.held.release(bytes);
             let TrySendError::Closed(refused) = error else { return Err(Overload::Count) };
-            // The replica has just stopped: another may take it.
+            // The replica has just stopped; the command can be rerouted.
             let lost = ProposalError::NotAppended(ForwardReason::NotLeader);
             drop(refused.waiting.reply.send(Err(lost)));
         }
         Ok(Submitted { ticket, reply })
     }
 
-    /// Asks for an entry that moves the state's time on. Calls before it is made share it.
+    /// Requests an entry that advances the state's time. Calls are coalesced until it is proposed.
     pub fn tick(&self) {
         self.tick.notify_one();
     }
 
-    /// Waits until the fate of every command that was submitted is known.
+    /// Waits until the outcome of every command that was submitted is known.
     pub async fn settled(&self) {
         self.held.none().await;
     }
@@ -242,8 +240,8 @@ impl ProposeLoop {
         }
     }
 
-    /// Waits for work and for the turn to propose it, and takes what one entry can hold of it. An
-    /// empty batch is a tick; `None` is the end.
+    /// Waits for work and for the turn to propose it, and takes one entry's worth. An empty batch is a tick; `None`
+    /// means shutdown.
     async fn gather(&mut self) -> Option<Vec<Proposal>> {
         loop {
             if self.left_over.is_none() {
@@ -261,7 +259,7 @@ impl ProposeLoop {
         }
     }
 
-    /// Takes queued commands, but for those withdrawn, up to the bounds of one entry.
+    /// Dequeues commands, skipping withdrawn ones, up to the limits of one entry.
     fn fill(&mut self) -> Vec<Proposal> {
         let mut batch = Vec::new();
         let (mut bytes, mut dequeued) = (HEADER_BYTES, 0);
@@ -273,7 +271,7 @@ impl ProposeLoop {
                 break;
             }
             dequeued += 1;
-            // Nobody waits where the client went away: it takes its command with it.
+            // If the client has gone, its command is dropped.
             let Waiting { bytes: its_bytes, ticket, reply, .. } = &next.waiting;
             if !reply.is_closed() && ticket.take() {
                 bytes += its_bytes;
@@ -286,7 +284,7 @@ impl ProposeLoop {
         batch
     }
 
-    /// Proposes commands, and waits until their fate is known. Returns those that found no room beside what scripts did.
+    /// Proposes commands and awaits their outcome. Returns those that did not fit beside scripts' writes.
     async fn propose(&self, stamp: LogTime, batch: Vec<Proposal>) -> Vec<Proposal> {
         let both = batch.into_iter().map(|Proposal { command, waiting }| (command, waiting));
         let (commands, mut waiting): (Vec<_>, Vec<_>) = both.unzip();
@@ -308,7 +306,7 @@ impl ProposeLoop {
         rest
     }
 
-    /// Hands one entry to openraft, as this leader if there is one, and waits until its fate is known.
+    /// Hands one entry to openraft, as this leader if there is one, and waits until its outcome is known.
     async fn append(
         &self,
         mut entry: Entry,
@@ -328,7 +326,7 @@ impl ProposeLoop {
             waiting.into_iter().map(|it| (it.reply, it.room)).unzip();
         let (count, pacer) = (entry.commands.len(), self.pacer.clone());
         self.counts.proposed(count);
-        // Of clients alone: without a map there would be no cluster to lie.
+        // Client commands only: without the slot map there would be no cluster to test.
         let of_client = |it: &Command| !matches!(it, Command::Own { .. } | Command::Meta(_));
         if Mutant::AckBeforeQuorum.is_on() && entry.commands.iter().any(of_client) {
             replies = self.answer_early(&entry, replies).await;
@@ -340,7 +338,7 @@ impl ProposeLoop {
             if result.is_ok() {
                 let took = proposed.elapsed();
                 counts.applied(took);
-                // Before they are: who is back already would be expected a second time.
+                // Before replying, or a client that returns at once would be counted twice.
                 pacer.answered(count, took);
             }
             answer(replies, script_replies, proposed, result);
@@ -356,13 +354,13 @@ impl ProposeLoop {
             // The responder went with the entry, so every client learns that the reply is lost.
             tracing::error!(error = ?of_fatal(&fatal), "the replica stopped");
         }
-        // Closed, never sent: by the responder, or with it where the replica stopped.
+        // Never sent on, only closed: by the responder, or by its drop if the replica stopped.
         drop(finished.await);
         drop(rooms);
     }
 
-    /// Answers before the entry is proposed, as a mutant does, by what it will most likely come to.
-    /// Returns clients that are not there, for the answer that comes later.
+    /// For a mutant: replies with the likely result before the entry is proposed. Returns dummy clients for the real
+    /// reply.
     async fn answer_early(&self, entry: &Entry, clients: Vec<Client>) -> Vec<Client> {
         let foretold = self.raft.with_state_machine(|machine: &mut Machine| {
             let state = machine.replica.read().state.clone();
@@ -387,7 +385,7 @@ impl ProposeLoop {
         self.time.stamp(&super::leadership::voters(&metrics))
     }
 
-    /// Gives commands back that were never part of an entry. None of them is left.
+    /// Rejects commands that were never part of an entry. Returns an empty batch.
     fn refuse(&self, batch: impl IntoIterator<Item = Waiting>) -> Vec<Proposal> {
         for proposal in batch {
             self.held.release(proposal.bytes);
@@ -399,7 +397,7 @@ impl ProposeLoop {
     }
 }
 
-/// What is still queued when the shard stops is lost to its clients, and no round waits for it.
+/// Commands still queued at shutdown get no reply, and the pacer stops counting them.
 impl Drop for ProposeLoop {
     fn drop(&mut self) {
         self.queue.close();
@@ -411,7 +409,7 @@ impl Drop for ProposeLoop {
     }
 }
 
-/// Gives each command its own reply, or all of them the same bad news.
+/// Sends each command its own reply, or all of them the same error.
 fn answer(
     clients: Vec<Client>,
     script_replies: Vec<Option<ScriptReply>>,
@@ -442,18 +440,18 @@ fn answer(
     }
 }
 
-/// What became of an entry that was handed to openraft.
+/// The failure of an entry handed to openraft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposalError {
-    /// It was never appended: route it anew, or say that it was not applied.
+    /// It was never appended: reroute it, or report it as not applied.
     NotAppended(ForwardReason),
-    /// It was appended, and nobody here knows what became of it.
+    /// It was appended, and its outcome is unknown.
     Unknown,
     /// The replica stopped; what it held may have been appended.
     Halted(String),
 }
 
-/// Judges the error of a client write.
+/// Classifies the error of a client write.
 pub fn of_write(error: &ClientWriteError<Types>) -> ProposalError {
     match error {
         ClientWriteError::ForwardToLeader(forward) => ProposalError::NotAppended(forward.reason),
@@ -465,7 +463,7 @@ pub fn of_write(error: &ClientWriteError<Types>) -> ProposalError {
     }
 }
 
-/// Judges a failure of the whole replica. It says nothing of the entry in its hands.
+/// Classifies a fatal replica error, which leaves the in-flight entry's outcome unknown.
 pub fn of_fatal(fatal: &Fatal<Types>) -> ProposalError {
     match fatal {
         Fatal::StorageError(error) => ProposalError::Halted(error.to_string()),

@@ -1,11 +1,10 @@
-//! Linearizable reads: one confirmation for all that wait (D6).
+//! Linearizable reads: waiting reads share one quorum check (D6).
 //!
-//! A read may join only a round whose frames leave after it arrived. So whoever confirms takes
-//! those that have gathered, then starts the round: what arrives meanwhile waits for the next one.
+//! A read may only join a round whose frames are sent after it arrived. So the waiting reads are
+//! taken first, and then the round starts; later arrivals wait for the next one.
 //!
 //! Rounds belong to the node, which confirms all its shards with one frame to each peer: see
-//! [`super::confirm`] for what makes such a round count. Where it does not, openraft confirms this
-//! shard alone.
+//! [`super::confirm`] for when such a round is valid. Otherwise openraft confirms this shard alone.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,23 +28,23 @@ pub enum Unconfirmed {
     Halted,
 }
 
-/// What came of a confirmation.
+/// The result of a quorum check.
 pub type Confirmed = Result<(), Unconfirmed>;
 
-/// The reads of one shard that wait.
+/// A shard's waiting reads.
 #[derive(Debug)]
 pub struct Reads {
     asking: SharedQuestions<Confirmed>,
     asked: Mutex<SharedAnswers<Confirmed>>,
-    /// Whether some of them are in a round. There is one at a time, so that those who come
-    /// meanwhile share the next.
+    /// Whether a round is running. Only one runs at a time, so reads that arrive meanwhile share
+    /// the next.
     in_round: AtomicBool,
     /// Tells the node that reads wait.
     wake: Arc<Notify>,
 }
 
 impl Reads {
-    /// Returns an empty queue. `wake` is told when there is something to confirm.
+    /// Returns an empty queue. `wake` is notified when there is something to confirm.
     pub fn new(wake: Arc<Notify>) -> Self {
         let (asking, asked) = gather();
         Self { asking, asked: Mutex::new(asked), in_round: AtomicBool::new(false), wake }
@@ -58,7 +57,7 @@ impl Reads {
         asked.answer().await?
     }
 
-    /// Ends the waiting: nobody will confirm any more.
+    /// Closes the queue: no more reads will be confirmed.
     pub fn close(&self) {
         self.asked().close();
     }
@@ -77,7 +76,7 @@ impl From<Unanswered> for Unconfirmed {
     }
 }
 
-/// Reads of one shard, taken for one round: whatever asks from now on waits for the next.
+/// A shard's reads for one round; later reads wait for the next.
 #[derive(Debug)]
 pub struct ReadBatch {
     shard: Shard,
@@ -86,9 +85,9 @@ pub struct ReadBatch {
 }
 
 impl Shard {
-    /// Waits until the state here reflects all that was acknowledged or shown before the call.
+    /// Waits until the local state reflects everything acknowledged or read before the call.
     ///
-    /// Others may have shown more than is applied here: see [`super::read_index`].
+    /// Other replicas may have served newer data: see [`super::read_index`].
     pub(super) async fn confirm_state(&self) -> Confirmed {
         let shown = self.inner.network.told_committed();
         if !self.confirms_itself() {
@@ -119,9 +118,9 @@ impl Shard {
         Some(ReadBatch { shard: self.clone(), waiting: Some(waiting), began: Instant::now() })
     }
 
-    /// Has openraft confirm that this replica leads, by heartbeats of its own, and waits until what
-    /// was committed by then is applied. Again, while openraft takes for a confirmation what the
-    /// followers do not bear out.
+    /// Has openraft confirm leadership with its own heartbeats, and waits until everything
+    /// committed by then is applied. Retries while the followers' actual acknowledgements do not
+    /// support openraft's confirmation.
     async fn confirm_by_heartbeats(&self) -> Confirmed {
         let began = self.inner.network.support().now();
         let rounds = async {
@@ -150,12 +149,12 @@ impl Shard {
 }
 
 impl ReadBatch {
-    /// Returns whose reads they are.
+    /// Returns the reads' shard.
     pub fn shard(&self) -> &Shard {
         &self.shard
     }
 
-    /// Says that a majority has confirmed this replica.
+    /// Reports that a majority has confirmed this replica.
     pub fn confirmed(mut self) {
         self.answer(Ok(()));
         if Mutant::ReadJoinsRound.is_on()

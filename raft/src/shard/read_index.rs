@@ -1,50 +1,48 @@
-//! Linearizable reads at replicas that do not lead (D6): the leader says how far they must have come.
+//! Linearizable follower reads (D6): the leader returns the index that the follower must have applied.
 //!
 //! ```text
 //!   read      arrives ----+                                        +-- look up, under one lock
-//!   replica                \ question                   / applied up to the index
+//!   replica                \ request                    / applied up to the index
 //!   leader                  +-- confirmed, after it came -- index, stamp
 //! ```
 //!
-//! # Why it is enough
+//! # Why it is correct
 //!
-//! *All that was acknowledged before the read came shows.* The question leaves after the read came: one
-//! that is on its way already takes nobody along ([`mod@super::shared_answer`]). The leader has itself confirmed
-//! after the question came ([`super::confirm`]), so its state then reflects all that was acknowledged
-//! before, by whichever leader. The index is what that state reflects. What is applied anywhere is
-//! committed, and a committed index has one entry, so a state that has come as far reflects it too.
-//! Whether a slot is the shard's is part of the state, and looked up under the same lock.
+//! *A read sees every write acknowledged before it arrived.* The request is sent after the read arrived: reads
+//! never join one already in flight ([`mod@super::shared_answer`]). The leader runs a quorum check after
+//! receiving it ([`super::confirm`]), so its state then reflects every write acknowledged earlier, by any
+//! leader. The index is that state's position. Anything applied anywhere is committed, and a committed index has
+//! exactly one entry, so any state at that index reflects those writes too. Slot ownership is part of the state,
+//! and is checked under the same lock.
 //!
-//! *What a read showed, no later one misses.* A replica may be ahead of its leader: it applies what it is
-//! told is committed, while the leader may still be busy with entries before, or with a snapshot. Nobody
-//! has acknowledged such an entry, but a read here may show it:
+//! *A later read sees whatever an earlier one saw.* A replica may be ahead of its leader: it applies up to the
+//! commit index it receives, while the leader may still be busy with earlier entries or a snapshot. Such an
+//! entry is unacknowledged, but a read here may see it:
 //!
 //! ```text
 //!   leader     commits 7, tells ------- busy ------- another read: must not answer as of 6
 //!   replica             applies 7, a read shows it |
 //! ```
 //!
-//! So a leader notes up to where it has told others that the log is committed, before they hear it. Each
-//! of its own linearizable reads, and each index that it gives, waits until that much is applied here
-//! ([`Shard::confirm_state`]). What an earlier leader told is committed before the own first entry of a
-//! later one, which is applied before that one is confirmed. Lease reads wait for what is committed in
-//! any case.
+//! So a leader records each commit index before sending it. Each of its own linearizable reads, and each read
+//! index that it returns, waits until that index is applied locally ([`Shard::confirm_state`]). Any commit index
+//! sent by an earlier leader precedes a later leader's first entry, which is applied before that leader is
+//! confirmed. Lease reads wait for the commit index anyway.
 //!
 //! # Times to live
 //!
-//! Whether a key is over is decided by the state's time, here as at the leader, so what one has shown as
-//! gone no other brings back. That time stands still while nobody writes. The leader therefore does not
-//! show a key that is due by its clock, but waits for an entry that moves the state on. A replica does
-//! the same by the stamp that the leader took for it, which is no older than the question; its own
-//! clock it does not ask. It cannot propose that entry. The leader, which has the key too, sees while it
-//! answers that something is due, and does. What is left of a life is told as of the answer: less what
-//! has passed here since the stamp came.
+//! Expiry is decided by the state's time, here as on the leader, so a key that one replica reported as expired
+//! never reappears on another. That time does not advance without writes. So the leader does not return a key
+//! that has expired by its clock, but waits for an entry that advances the state's time. A follower does the
+//! same using the leader's stamp, which is no older than the request; it never uses its own clock. It cannot
+//! propose that entry; the leader, which has the key too, notices the due deadline while replying and proposes
+//! it. Remaining TTLs are reported as of the reply: reduced by the local time elapsed since the stamp arrived.
 //!
-//! # What goes wrong
+//! # Failures
 //!
-//! Without an answer in time, from a leader that cannot confirm itself, or when another one leads
-//! meanwhile, nothing was decided, and the read asks again until its deadline. A replica that does not
-//! come as far by then refuses, and so does one that has halted.
+//! If the reply times out, the leader fails its quorum check, or the leader changes, nothing is decided and the
+//! read retries until its deadline. A replica that has not reached the index by then fails the read, as does one
+//! that has halted.
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -60,7 +58,7 @@ use crate::mutant::Mutant;
 use crate::transport::frame::{Reason, Refused};
 use crate::types::{LogTime, Revision, TtlMs};
 
-/// What a leader answers to a replica that is read from.
+/// A leader's reply to a read index request.
 ///
 /// ```text
 /// index u64 | applied u64 | stamp u64
@@ -76,13 +74,13 @@ pub struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Whether a replica has come as far.
+    /// Whether a replica has reached it.
     pub fn is_reached(&self, progress: &Progress) -> bool {
         progress.position.is_some_and(|position| self.index <= position.index)
     }
 }
 
-/// Asks the leader for all reads that wait, one question after the other, until the shard stops.
+/// Requests read indexes for the waiting reads, one request at a time, until the shard stops.
 pub async fn run(shard: Shard, mut asked: SharedAnswers<Option<ReadIndex>>) {
     while let Some(waiting) = asked.next().await {
         let index = shard.ask_index().await;
@@ -112,7 +110,7 @@ impl Shard {
         let answered = Instant::now();
         self.reached(&index, deadline).await?;
         loop {
-            // What a replica applied half is no state.
+            // A halted replica's state may be partially applied.
             if self.halted().is_some() {
                 return Err(ReadFailure::Halted);
             }
@@ -143,7 +141,7 @@ impl Shard {
         }
     }
 
-    /// Asks the leader, unless another one shows before it answers.
+    /// Asks the leader, giving up if the leader changes first.
     pub(super) async fn ask_index(&self) -> Option<ReadIndex> {
         let leader = self.leadership().leader?;
         let asked = async {
@@ -160,7 +158,7 @@ impl Shard {
         }
     }
 
-    /// Answers a replica that asks.
+    /// Serves a read index request.
     pub async fn read_index(&self, body: Bytes) -> Result<Bytes, Refused> {
         let (to, ()) = decode_request(body)?;
         check_target(to, self.me())?;
@@ -169,7 +167,7 @@ impl Shard {
         self.index_here().await.map(|index| encode_answer(&index)).ok_or_else(refuse)
     }
 
-    /// Returns the index and the time that a read must reach which came before the call.
+    /// Returns the index and time required by a read that arrived before the call.
     async fn index_here(&self) -> Option<ReadIndex> {
         timeout(self.inner.timers.election_max, self.confirm_state()).await.ok()?.ok()?;
         let stamp = self.time().stamp(&self.voters())?;
@@ -182,7 +180,7 @@ impl Shard {
     }
 }
 
-/// Takes off a life what has passed since it was told.
+/// Subtracts the time elapsed since `since` from the TTL.
 fn older(mut lookup: Lookup, since: Instant) -> Lookup {
     if let Found::Value(Some((_, _, Some(TtlMs(left_ms))))) = &mut lookup.found {
         let passed_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);

@@ -1,8 +1,8 @@
 //! The receiving half of a snapshot's transfer: chunks go to disk as they come, then the whole is
 //! published, read back and installed.
 //!
-//! What a leader snapshots is committed, so publishing it is safe whatever becomes of the leader;
-//! the vote decides only whether it is installed now.
+//! A leader's snapshot holds only committed state, so publishing it is safe whatever happens to the
+//! leader; the vote only decides whether it is installed now.
 
 use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
@@ -19,7 +19,7 @@ use crate::runtime;
 use crate::snapshot::{Manifest, SnapshotWriter, Tally};
 use crate::transport::frame::{Kind, Reason, Refused};
 
-/// The transfer that a replica is taking, if any. A new one takes the place of one that stalled.
+/// The incoming transfer, if any. A new one replaces a stalled one.
 #[derive(Debug, Default)]
 pub struct Receiving {
     /// Fair, so chunks that arrive in order are written in order.
@@ -62,8 +62,8 @@ impl Shard {
 
     async fn begin(&self, begin: SnapshotBegin) -> Result<(), Refused> {
         let mut transfer = self.inner.receiving.transfer.lock().await;
-        // A transfer that stalled goes first: its writer takes what it has written along, and most
-        // often the next try is for the same position.
+        // Abandon a stalled transfer first: its writer deletes what it wrote, and the next attempt
+        // is usually for the same position.
         if let Some(stalled) = transfer.take().and_then(|stalled| stalled.writer) {
             self.snapshots().abandon(stalled).await;
         }

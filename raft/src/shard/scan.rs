@@ -1,8 +1,7 @@
-//! Lists of keys: a bounded stretch of one shard, linearizably or of the state as it is.
+//! Key scans: a bounded range of one shard, read linearizably or from the local state.
 //!
-//! A scan takes a view of the state, which costs nothing, and walks that: nobody waits for its lock
-//! meanwhile. It ends at a bound of keys, of bytes, or of keys looked at, whichever comes first, and
-//! says up to where it has seen everything.
+//! A scan iterates over a view of the state, which is free to take, so it holds no lock. It stops at the
+//! first limit reached (keys returned, bytes, or keys examined), and reports how far it got.
 
 use std::time::Duration;
 
@@ -31,12 +30,12 @@ pub struct Scan {
     pub values: bool,
 }
 
-/// A stretch of a shard.
+/// One page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stretch {
     /// The keys, ascending.
     pub keys: Vec<Listed>,
-    /// The last key up to which this is all there is. `None`: there are no more.
+    /// The last key that this page covers. `None`: there are no more.
     pub upto: Option<Bytes>,
     /// The shard's count of mutations as of the scan.
     pub applied: Revision,
@@ -53,7 +52,7 @@ pub struct Listed {
     pub key: Bytes,
     /// The type of what it holds.
     pub kind: Kind,
-    /// What it holds, if that is wanted and no larger than a value can be.
+    /// Its value, if requested and within the value size limit.
     pub content: Option<Content>,
     /// Its revision.
     pub revision: Revision,
@@ -74,7 +73,7 @@ impl Shard {
             match walk(&view, scan, stamp.max(view.now())) {
                 Ok(stretch) => return Ok(stretch),
                 Err(due) => {
-                    // Others should not copy what they change while this waits.
+                    // Drop the view, so that writers need not copy on write during the wait.
                     drop(view);
                     self.pass(due, deadline).await?;
                 }
@@ -84,7 +83,7 @@ impl Shard {
 }
 
 impl Shard {
-    /// Lists keys of the state as it is, if that is not older than `max`, and says how old it is at most.
+    /// Scans the local state if it is no staler than `max`, and also returns its maximum age.
     pub async fn scan_stale(
         &self,
         scan: &Scan,
@@ -98,7 +97,7 @@ impl Shard {
             }
             let now = view.now();
             let mut stretch = walk(&view, scan, now).expect("what is present is not due by then");
-            // The state's time stands still while nobody writes; lives go on.
+            // The state's time does not advance without writes, but TTLs keep running.
             let passed_ms = self.time().current().map_or(0, |LogTime(ms)| ms.saturating_sub(now.0));
             for TtlMs(left_ms) in stretch.keys.iter_mut().filter_map(|it| it.expires_in.as_mut()) {
                 *left_ms = left_ms.saturating_sub(passed_ms).max(1);
@@ -109,8 +108,8 @@ impl Shard {
     }
 }
 
-/// Walks a view as of `stamp`. The error is the deadline of a key that is present in it but due by
-/// then: the state must move on first.
+/// Scans a view as of `stamp`. The error is the deadline of a key that is present but expired by then:
+/// the state's time must advance first.
 fn walk(state: &State, scan: &Scan, stamp: LogTime) -> Result<Stretch, LogTime> {
     let from = scan.from.as_ref().max(scan.prefix.as_ref());
     let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
@@ -188,7 +187,7 @@ mod tests {
         Scan { from: bytes(from), prefix: bytes(prefix), keys_max, bytes_max, values: true }
     }
 
-    /// Returns the keys, and up to where that is all.
+    /// Returns the keys, and the last key covered.
     fn walked(state: &State, scan: &Scan, stamp: u64) -> Result<(String, Option<String>), u64> {
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).expect("text");
         let stretch = walk(state, scan, LogTime(stamp)).map_err(|due| due.0)?;

@@ -1,9 +1,9 @@
-//! Scripts are run before their entry is proposed, and the log has what they did.
+//! Scripts run before their entry is proposed; the log stores their effects.
 //!
-//! That holds only on the state that the entry will be applied to. A shard has one entry in flight
+//! The effects are only valid for the state that the entry is applied to. A shard has one entry in flight
 //! ([`super::propose`]), and nothing else in the log changes the state. So the leader's copy is that state once it has
-//! applied an entry of its own term: the first, which comes with leadership, has all earlier ones before it. Should
-//! another lead by the time the entry is handed over, openraft refuses it.
+//! applied an entry of its own term: the first, appended on election, follows all earlier ones. If the leader has
+//! changed by the time the entry is submitted, openraft rejects it.
 
 use std::io;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use crate::limits;
 use crate::script;
 use crate::state::effects::Effects;
 
-/// What clients are told whose scripts had to stand back, by the word that Redis has for it.
+/// The error for scripts that had to yield to others, with Redis's error code.
 const BUSY: &str =
     "BUSY scripts before this one took too long; it was not run, and can be sent again";
-/// What they are told whose scripts would have grown the data of a full node.
+/// The error for scripts that would grow the data on a full node.
 const FULL: &str =
     "OOM command not allowed: the memory of the leader is full; the script has changed nothing";
-/// What they are told whose scripts would have given one key too large a part of the memory.
+/// The error for scripts that would grow one key past its share of memory.
 const KEY_FULL: &str = "OOM command not allowed: a key may not grow past a quarter of memory_max where keys are evicted; the script has changed nothing";
 /// How long a new leader may take to apply what its predecessors left.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,35 +1,35 @@
-//! Many ask the same question, one answer serves all of them.
+//! Request coalescing: one answer serves many identical requests.
 //!
-//! Whoever answers first takes those that wait, and only then begins to find the answer out: who
-//! comes meanwhile waits for the next one. So an answer is never older than its question.
+//! The responder takes the waiting requests first, and only then computes the answer; later
+//! requests wait for the next one. So an answer is never older than its request.
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::limits;
 
-/// The asking end.
+/// The request side.
 #[derive(Clone, Debug)]
 pub struct SharedQuestions<T> {
     queue: mpsc::Sender<oneshot::Sender<T>>,
 }
 
-/// The answering end.
+/// The response side.
 #[derive(Debug)]
 pub struct SharedAnswers<T> {
     queue: mpsc::Receiver<oneshot::Sender<T>>,
 }
 
-/// Those that wait for one answer.
+/// Requests that share one answer.
 #[derive(Debug)]
 pub struct Waiting<T>(Vec<oneshot::Sender<T>>);
 
 /// Why there is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unanswered {
-    /// Too many wait already.
+    /// The queue is full.
     Overloaded,
-    /// Nobody answers any more.
+    /// The responder is gone.
     Closed,
 }
 
@@ -39,7 +39,7 @@ pub fn gather<T>() -> (SharedQuestions<T>, SharedAnswers<T>) {
     (SharedQuestions { queue: sender }, SharedAnswers { queue })
 }
 
-/// A question that is asked.
+/// A pending request.
 #[derive(Debug)]
 pub struct Asked<T>(oneshot::Receiver<T>);
 
@@ -63,7 +63,7 @@ impl<T> Asked<T> {
 }
 
 impl<T: Clone> SharedAnswers<T> {
-    /// Waits until somebody asks, and takes all that do. `None`: nobody will.
+    /// Waits for a request, then takes all that are queued. `None`: closed.
     pub async fn next(&mut self) -> Option<Waiting<T>> {
         let mut waiters = Vec::new();
         match self.queue.recv_many(&mut waiters, limits::READS_WAITING_MAX).await {
@@ -72,7 +72,7 @@ impl<T: Clone> SharedAnswers<T> {
         }
     }
 
-    /// Takes all that ask by now, if there are any.
+    /// Takes all queued requests, if any.
     pub fn take(&mut self) -> Option<Waiting<T>> {
         let mut waiters = Vec::new();
         while let Ok(waiter) = self.queue.try_recv() {
@@ -81,12 +81,12 @@ impl<T: Clone> SharedAnswers<T> {
         Some(Waiting::new(waiters)).filter(|waiting| !waiting.0.is_empty())
     }
 
-    /// Whether nobody asks.
+    /// Whether none is queued.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// Answers nobody any more.
+    /// Closes the queue.
     pub fn close(&mut self) {
         self.queue.close();
         while self.queue.try_recv().is_ok() {}
@@ -94,7 +94,7 @@ impl<T: Clone> SharedAnswers<T> {
 }
 
 impl<T: Clone> Waiting<T> {
-    /// Leaves those out that have given up.
+    /// Skips cancelled requests.
     fn new(mut waiters: Vec<oneshot::Sender<T>>) -> Self {
         waiters.retain(|waiter| !waiter.is_closed());
         Self(waiters)

@@ -40,7 +40,7 @@ impl SnapshotData {
         self.read(move |reader| reader.chunk(number)).await
     }
 
-    /// Has `work` read it, beside the runtime.
+    /// Runs `work` on the reader, off the runtime.
     pub async fn read<T, F>(&self, work: F) -> Result<T, SnapshotError>
     where
         F: FnOnce(&mut dyn SnapshotReader) -> Result<T, SnapshotError> + Send + 'static,
@@ -61,7 +61,7 @@ impl SnapshotData {
 }
 
 impl Drop for Reader {
-    /// Closes the snapshot where that holds nobody up: the last clone is often dropped by openraft.
+    /// Closes the snapshot off the runtime: openraft often drops the last clone.
     fn drop(&mut self) {
         let opened = self.opened.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(opened) = opened.take() {

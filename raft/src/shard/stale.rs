@@ -1,8 +1,8 @@
-//! Stale reads (D6): any replica answers from its own state, and says how old that may be.
+//! Stale reads (D6): any replica serves its local state, and reports a bound on its staleness.
 //!
-//! No two clocks are compared. The replica notes its own time `T`, then asks the leader up to where
-//! the log was confirmed; once it has applied that much, its state reflects every write that was
-//! acknowledged before `T`. However long question and answer took, the answer's age is `now - T`:
+//! Clocks are never compared across nodes. The replica records its own time `T`, then asks the leader for a
+//! read index; once that is applied, its state reflects every write acknowledged before `T`. However long the
+//! round trip took, the staleness is `now - T`:
 //!
 //! ```text
 //!   here     T ---------+                            +-- applied -- answer: now - T old
@@ -10,15 +10,14 @@
 //!   leader                +-- a whole round --------+
 //! ```
 //!
-//! What the leader answers, and why that is enough, stands in [`super::read_index`].
+//! See [`super::read_index`] for the leader's reply and why it suffices.
 //!
-//! The time is the boottime, which goes on while a machine sleeps, so a sleep adds to the age as it
-//! should. What a hypervisor hides from both clocks it hides from the age too.
+//! The clock is boottime, which runs during suspension, so a suspension correctly adds to the age. A pause
+//! that a hypervisor hides from both clocks is missing from the age too.
 //!
-//! A replica asks every [`REFRESH_INTERVAL`] while somebody reads from it like this. It also asks when
-//! nobody does, more rarely: who is cut off later, or survives a majority, knows how old it is when people
-//! begin to ask. Before its first confirmation it does not, and answers nothing; so it asks for that one as if
-//! somebody read.
+//! A replica refreshes every [`REFRESH_INTERVAL`] while it serves stale reads. It also refreshes when idle,
+//! less often, so that it knows its age if reads begin after a partition or loss of quorum. Before its first
+//! confirmation it has no age and serves nothing, so until then it refreshes at the active rate.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -34,19 +33,19 @@ use crate::limits;
 use crate::runtime::watch;
 use crate::types::Revision;
 
-/// Least time between two questions to the leader.
+/// Minimum interval between refreshes.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
-/// The same while nobody reads: a tenth of what heartbeats cost.
+/// The same when idle: a tenth of the cost of heartbeats.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after the last stale read the leader is still asked.
+/// How long the active rate lasts after the last stale read.
 const INTEREST: Duration = Duration::from_secs(3);
 
-/// How old the state of a replica is at most, as far as it knows.
+/// A replica's known bound on its own staleness.
 #[derive(Debug)]
 pub struct Freshness {
     clock: Arc<dyn Clock>,
     known: watch::Sender<Known>,
-    /// Until when it is worth while to ask the leader.
+    /// Until when to refresh at the active rate.
     wanted_until: Mutex<Option<Instant>>,
     wanted: Notify,
 }
@@ -55,14 +54,14 @@ pub struct Freshness {
 struct Known {
     /// The state reflects every write that was acknowledged before this boottime. Never decreases.
     fresh_at: Option<Duration>,
-    /// Questions that were begun.
+    /// Refreshes started.
     begun: u64,
-    /// Questions that came to an end, good or bad.
+    /// Refreshes finished, successfully or not.
     ended: u64,
 }
 
 impl Freshness {
-    /// Returns what a replica knows that has just been started: nothing.
+    /// Creates the state of a new replica, whose age is unknown.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
@@ -88,7 +87,7 @@ impl Freshness {
         Duration::from_millis(whole.saturating_add(1))
     }
 
-    /// Notes that somebody reads.
+    /// Records a stale read.
     fn want(&self) {
         let until = Instant::now() + INTEREST;
         *self.wanted_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
@@ -100,7 +99,7 @@ impl Freshness {
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Waits for the end of a question that begins after this call.
+    /// Waits for the end of a refresh that begins after this call.
     async fn refreshed(&self) {
         let mut known = self.known.subscribe();
         let begun = known.borrow().begun;
@@ -110,8 +109,7 @@ impl Freshness {
 }
 
 impl Shard {
-    /// Looks a key up in the state as it is, if that is not older than `max`, and says how old it
-    /// is at most.
+    /// Reads the local state if it is no staler than `max`, and returns its maximum age along with the result.
     pub async fn read_stale(
         &self,
         query: &Query,
@@ -121,8 +119,8 @@ impl Shard {
         self.stale(|| self.look_up(query, deadline), max, deadline).await
     }
 
-    /// Returns what `look` finds in the state as it is, if that is not older than `max`, and how old it is
-    /// at most. Tries once to get fresh enough.
+    /// Runs `look` on the local state if it is no staler than `max`, and returns the result and the maximum
+    /// age. Tries one refresh if needed.
     pub(super) async fn stale<T, F: Future<Output = Result<T, ReadFailure>>>(
         &self,
         look: impl Fn() -> F,
@@ -133,7 +131,7 @@ impl Shard {
         if let Some(answer) = self.if_fresh(&look, max).await? {
             return Ok(answer);
         }
-        // At the deadline it is as fresh as it is.
+        // At the deadline, use whatever freshness was reached.
         drop(timeout_at(deadline, self.inner.freshness.refreshed()).await);
         let answer = self.if_fresh(&look, max).await?;
         answer.ok_or_else(|| ReadFailure::TooStale(self.inner.freshness.staleness()))
@@ -145,7 +143,7 @@ impl Shard {
         (is_fresh && self.halted().is_none()).then(|| Arc::clone(&self.inner.replica.history))
     }
 
-    /// Waits until the state here reflects so many mutations.
+    /// Waits until the local state reaches this revision.
     pub async fn applied_at_least(
         &self,
         wanted: Revision,
@@ -171,7 +169,7 @@ impl Shard {
         if self.halted().is_some() {
             return Err(ReadFailure::Halted);
         }
-        // Before the look: what the replica learns meanwhile is not in what was found.
+        // Before the lookup: a refresh that ends meanwhile is not reflected in the result.
         let Some(fresh_at) = self.inner.freshness.fresh_at() else { return Ok(None) };
         let found = look().await?;
         let age = self.inner.freshness.age(fresh_at);
@@ -196,13 +194,13 @@ impl Shard {
     }
 }
 
-/// Keeps the replica fresh, the more so while somebody wants it, until the shard stops.
+/// Refreshes the replica, more often while it serves stale reads, until the shard stops.
 pub async fn run(shard: Shard) {
     let freshness = &shard.inner.freshness;
     loop {
         let began = Instant::now();
         shard.refresh().await;
-        // Without any age it goes on at once: a majority may be lost soon after the start.
+        // With no known age, refresh at once: quorum may be lost soon after the start.
         if !freshness.is_wanted() && freshness.staleness().is_some() {
             // At the same moment as the node's other replicas: they share packets, and the leader's round.
             let past_ns = freshness.clock.boottime().as_nanos() % IDLE_INTERVAL.as_nanos();

@@ -1,6 +1,6 @@
 //! Where a shard's log time comes from: the shard's own clock, and the wall clocks of the nodes.
 //!
-//! Entries that move time on when nobody writes, so that keys expire on time (D5).
+//! Ticks are entries that advance time when there are no writes, so that keys expire on time (D5).
 //!
 //! A tick is proposed by the leader alone, and only when a deadline is due: a shard without
 //! deadlines costs nothing.
@@ -44,7 +44,7 @@ impl ShardTime {
         lock(&self.log_clock).stamp(boottime, median)
     }
 
-    /// Returns what peers are told: the newest stamp known here and the time since, if known.
+    /// Returns the time to report to peers: the newest known stamp plus the time since, if known.
     pub fn current(&self) -> Option<LogTime> {
         lock(&self.log_clock).tell(self.clock.boottime())
     }
@@ -54,7 +54,7 @@ impl ShardTime {
         lock(&self.log_clock).observe_applied(stamp, self.clock.boottime());
     }
 
-    /// Notes what a peer said the shard's time is.
+    /// Records the log time that a peer reported.
     pub fn observe_received(&self, time: LogTime) {
         lock(&self.log_clock).observe_received(time, self.clock.boottime());
     }
@@ -66,7 +66,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Shortest time between two ticks of a shard.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// Longest time until a deadline is looked at again: log time may run faster than this clock.
+/// Longest time until a deadline is rechecked: log time may run faster than this clock.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Proposes ticks until the shard stops.

@@ -1,4 +1,4 @@
-//! openraft's types with ours filled in, and the way between the two vocabularies.
+//! openraft's type configuration, and conversions between its types and ours.
 
 use std::fmt;
 

@@ -1,14 +1,14 @@
-//! Who waits for a key to change, and is woken by apply.
+//! Waiters for key changes, woken by apply.
 //!
 //! ```text
-//!   request -- wait(key) --> line of the key      apply -- keys of the entry --> wake their lines
+//!   request -- wait(key) --> queue of the key     apply -- keys of the entry --> wake their queues
 //! ```
 //!
-//! Any replica will do: whoever is woken looks the key up linearizably, wherever that leads, so a wake
-//! too many does no harm. None is missed: who waits gets in line first and looks the key up then, and
-//! what changes after that wakes it. What nobody wrote, an expiry, it must expect by itself.
+//! Any replica will do: a woken waiter reads the key linearizably, on whichever node, so spurious
+//! wakeups are harmless. None is missed: a waiter registers first and then reads the key, so any later
+//! change wakes it. Expiry is not a write, so the waiter must time that itself.
 //!
-//! While nobody waits, an entry costs one load.
+//! Without waiters, an entry costs one atomic load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,20 +19,20 @@ use tokio::sync::Notify;
 use super::Shard;
 use crate::types::Key;
 
-/// The lines of one replica.
+/// A replica's wait queues.
 #[derive(Clone, Debug, Default)]
 pub struct KeyWaits(Arc<Lines>);
 
 #[derive(Debug, Default)]
 struct Lines {
-    /// How many places there are, over all keys.
+    /// The number of waiters, over all keys.
     count: AtomicUsize,
     /// Those of single requests.
     requests: AtomicUsize,
     by_key: Mutex<BTreeMap<Key, Vec<Arc<Notify>>>>,
 }
 
-/// A place in the line of a key. It is given up when dropped.
+/// A registration in a key's wait queue, removed on drop.
 pub struct KeyWait {
     waits: KeyWaits,
     key: Key,
@@ -41,8 +41,8 @@ pub struct KeyWait {
 }
 
 impl KeyWaits {
-    /// Wakes those who wait for keys that an entry changed, each once, however often it changed one:
-    /// apply holds the state meanwhile.
+    /// Wakes the waiters of the keys that an entry changed, once per key however often it changed,
+    /// because apply holds the state's lock meanwhile.
     pub fn wake(&self, changes: &[Key]) {
         if changes.is_empty() || self.0.count.load(Ordering::Acquire) == 0 {
             return;
@@ -53,7 +53,7 @@ impl KeyWaits {
         woken.for_each(|it| it.notify_one());
     }
 
-    /// Wakes all: the state is another.
+    /// Wakes all: the state was replaced.
     pub fn wake_all(&self) {
         self.lines().values().flatten().for_each(|it| it.notify_one());
     }
@@ -64,7 +64,7 @@ impl KeyWaits {
 }
 
 impl KeyWait {
-    /// Gets in line, for a single request or for many.
+    /// Registers, for a single request or for many.
     pub fn new(waits: KeyWaits, key: Key, is_requests: bool) -> Self {
         let woken = Arc::new(Notify::new());
         {
@@ -103,12 +103,12 @@ impl std::fmt::Debug for KeyWait {
 }
 
 impl Shard {
-    /// Gets in line for `key`, for a single request or for many. How many may is for the node to say.
+    /// Registers for `key`, for a single request or for many. The node limits the number.
     pub fn wait_for(&self, key: Key, is_requests: bool) -> KeyWait {
         KeyWait::new(self.inner.replica.waits.clone(), key, is_requests)
     }
 
-    /// Returns how many places there are in the lines of keys.
+    /// Returns the number of waiters over all keys.
     pub fn key_waits(&self) -> u64 {
         self.inner.replica.waits.0.count.load(Ordering::Acquire) as u64
     }

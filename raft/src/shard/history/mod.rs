@@ -27,7 +27,7 @@ mod tests;
 pub use page::{Cursor, Page};
 use page::{Record, put_record, record_bytes};
 
-/// What a chunk costs besides its records: its slot in a queue that may be half empty, and the allocator's share.
+/// A chunk's overhead: its slot in a queue that may be half empty, plus allocator overhead.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>() + 16;
 
 /// The recent events of one shard.

@@ -28,7 +28,7 @@ pub(super) const EFFECTS: [Effect; 8] = [
     Effect::Evicted,
 ];
 
-/// A place in the events of a shard. It means the same at every replica.
+/// A position in a shard's events, the same on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor {
     /// The log entry.

@@ -1,4 +1,4 @@
-//! A shard's time (D5): what leaders stamp entries with, and what they show.
+//! Log time (D5): the timestamps that leaders put on entries and report.
 //!
 //! No clock is read here: callers pass the readings of their [`crate::clock::Clock`].
 //!
@@ -13,29 +13,29 @@
 //!      +------------------------------> time
 //! ```
 //!
-//! Nodes tell each other, once a second and in one message, their wall clock and, for each shard,
-//! its log time. [`Samples`] keeps the wall clocks, one value for all shards of a node;
-//! [`LogClock`] keeps the log time of one shard.
+//! Once a second, nodes send each other one message with their wall clock and each shard's log
+//! time. [`Samples`] keeps the wall clocks, shared by all shards of a node; [`LogClock`] keeps the
+//! log time of one shard.
 //!
 //! # Invariants
 //!
 //! 1. Stamps of one process never decrease, and none is below a stamp it has applied.
 //! 2. A process that *has* log time never stamps outside the two lines, whatever the clocks say. It
-//!    has log time once it computed or received one since its start. Stamps that it merely applied
-//!    say what the time once was, not how long ago.
-//! 3. A process without log time tells none, and stamps nothing before it has the median of a
-//!    majority; that median it takes as it is. So a new cluster gets its first time, and one that
-//!    was down as a whole gets over the gap. A peer that sends its clock sends its log time along:
-//!    who has a majority of clocks has asked a majority for the time.
-//! 4. A log time told is a log time computed: nobody stamps below what others know from it.
+//!    has log time once it has computed or received one since starting. Stamps that it only applied
+//!    give a past time, but not how long ago that was.
+//! 3. A process without log time reports none, and stamps nothing until it has the median of a
+//!    majority's clocks, which it adopts unchanged. This initialises a new cluster and bridges the
+//!    gap after a full outage. Peers send log time with their clock, so having a majority of clocks
+//!    implies having asked a majority for log time.
+//! 4. A reported log time counts as computed: a process never stamps below what it has reported.
 //!
-//! From these follows the bound on lives: if each new leader has log time from a process that had
-//! it, a time to live lasts between ttl / 1.05 and ttl / 0.95 plus a tick. A change of leader may
-//! take a twentieth of the interval of exchanges off it (50 ms). The model beside this tries it.
+//! These imply the TTL bound: if each new leader gets log time from a process that had it, a key
+//! lives between ttl / 1.05 and ttl / 0.95 plus a tick. A leader change may shorten that by a
+//! twentieth of the exchange interval (50 ms). The `model` module tests this.
 //!
-//! Peers count on at the true rate between two exchanges and push a slower leader along. So log
-//! time that bad clocks once sent ahead stays ahead while peers are in touch; lives, which are
-//! differences, do not notice.
+//! Between exchanges, peers extrapolate at the true rate and push a slower leader forward. So log
+//! time that bad clocks once advanced stays ahead while peers are connected; TTLs are differences,
+//! and so are unaffected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,13 +44,13 @@ use crate::types::{LogTime, NodeId};
 
 #[cfg(test)]
 mod model;
-/// A sample older than this says nothing.
+/// Older samples are ignored.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Log time may run slower or faster than time itself by one part in this many.
 const SLEW: u32 = 20;
 
-/// The wall clocks of a node's peers, as last heard.
+/// The latest wall clock samples from a node's peers.
 #[derive(Clone, Debug, Default)]
 pub struct Samples {
     /// At most one for each node heard of in the last [`SAMPLE_AGE_MAX`].
@@ -77,7 +77,7 @@ pub struct LogClock {
 }
 
 impl Samples {
-    /// Notes what `peer` just said of its wall clock.
+    /// Records the wall clock that `peer` just reported.
     pub fn observe(&mut self, peer: NodeId, wall_ms: u64, boottime: Duration) {
         self.heard.retain(|_, sample| sample.is_fresh(boottime));
         self.heard.insert(peer, Sample { wall_ms, at: boottime });
@@ -128,12 +128,12 @@ impl LogClock {
     }
 
     /// Notes the stamp of an entry that was just applied, or the time of a state that was loaded.
-    /// It counts as old news.
+    /// Its age is unknown.
     pub fn observe_applied(&mut self, stamp: LogTime, boottime: Duration) {
         self.raise(stamp, boottime);
     }
 
-    /// Notes the log time that a peer just told. Call it before [`Samples::observe`] of the same
+    /// Records the log time that a peer just sent. Call it before [`Samples::observe`] of the same
     /// message.
     pub fn observe_received(&mut self, log_time: LogTime, boottime: Duration) {
         self.raise(log_time, boottime);
@@ -143,7 +143,7 @@ impl LogClock {
     /// Returns the log time to propose or to show, for a leader: `median` within the two lines.
     ///
     /// `None`: the process has no log time yet, and no majority of clocks to take it from. It must
-    /// not propose; it hears from a majority within a second, or does not lead for long.
+    /// not propose; within a second it hears from a majority, or soon stops leading.
     pub fn stamp(&mut self, boottime: Duration, median: Option<u64>) -> Option<LogTime> {
         let lower = self.lower(boottime);
         let upper = if self.has_time { self.upper(boottime) } else { Duration::MAX };
@@ -157,10 +157,10 @@ impl LogClock {
         Some(log_time(self.last))
     }
 
-    /// Returns the log time to tell peers, if this process has one: `last + e`.
+    /// Returns the log time to report to peers, if this process has one: `last + e`.
     ///
-    /// What is told counts as computed. Otherwise this process could still stamp below what its
-    /// peers know from it, and they would push it forward again, past deadlines it had just set.
+    /// A reported time counts as computed. Otherwise this process could stamp below what it has
+    /// reported, and peers would push it forward again, past deadlines it had just set.
     pub fn tell(&mut self, boottime: Duration) -> Option<LogTime> {
         if !self.has_time {
             return None;
@@ -170,7 +170,7 @@ impl LogClock {
         Some(log_time(self.last))
     }
 
-    /// Takes a log time over if it is above the lower line: one below was true some time ago.
+    /// Adopts a log time if it is above the lower line; one below it is stale.
     fn raise(&mut self, log_time: LogTime, boottime: Duration) {
         let lower = self.lower(boottime);
         let heard = Duration::from_millis(log_time.0);
@@ -202,7 +202,7 @@ fn log_time(since_epoch: Duration) -> LogTime {
 
 #[cfg(test)]
 mod tests {
-    //! Single steps of log time. The model beside this holds the bound over long, bad histories.
+    //! Unit tests of log time. The `model` module checks the bound over long, faulty histories.
 
     use super::*;
 
@@ -246,7 +246,7 @@ mod tests {
     fn only_voters_count() {
         check_median(&[&[1, 2, 3]], &[300, 400, 900, 900], Some(400));
         check_median(&[&[1, 4, 5]], &[300, 400], None);
-        // A leader that is no voter any more has no say, and needs a majority of the others.
+        // A leader that is no longer a voter does not count, and needs a majority of the others.
         check_median(&[&[2, 3, 4]], &[300, 400], Some(300));
         check_median(&[&[2, 3, 4]], &[300], None);
     }

@@ -1,25 +1,24 @@
 //! A model of one shard's time under bad clocks: D5's bound, over long histories.
 //!
-//! Voters have clocks that are a little off; some are *bad* and jump by hours. Voters are cut off,
-//! come back and catch up, and their processes restart. Leaders change. Those in touch tell each
-//! other clocks and log time once a second, and at once after a return. A random client puts keys. After each stamp that a leader proposes:
+//! Voters' clocks are slightly off; some are *bad* and jump by hours. Voters are partitioned, rejoin, catch up and
+//! restart. Leaders change. Connected voters exchange clocks and log time once a second, and immediately on rejoining.
+//! A random client puts keys. After each stamp that a leader proposes:
 //!
 //! - a key that is gone lived for ttl / 1.05, and a key that is there has not outlived ttl / 0.95;
 //! - the stamp is not below any that its leader has applied.
 //!
-//! The promise is for leaders that have log time from a process that had it. Where no such process
-//! is in touch (all of a majority restarted), the first stamp begins a new *line* of time; keys put
-//! before that, and before an older line comes back and meets it, are not judged.
+//! The bound holds for leaders that have log time from a process that had it. Where no such process is reachable (a
+//! whole majority restarted), the first stamp begins a new *line* of time; keys put before that, and before an older
+//! line comes back and meets it, are not checked.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// How far the clocks that machines count seconds with may be off.
+/// Maximum drift of the machines' monotonic clocks.
 const DRIFT_PPM_MAX: i64 = 500;
-/// What the model allows besides: a twentieth of the interval of exchanges when the leader changes,
-/// and rounding to milliseconds.
+/// Extra tolerance: a twentieth of the exchange interval on a leader change, and rounding to milliseconds.
 const SLACK_MS: f64 = 60.0;
 const STEPS: usize = 3_000;
 
@@ -33,7 +32,7 @@ struct Voter {
     cut_off: bool,
     /// How many of the log's stamps it has applied.
     applied: usize,
-    /// When it next tells the others of its time.
+    /// When it next reports its time to the others.
     tells_at: Duration,
     /// The line of time that its log time belongs to. 0: it has none.
     line: usize,
@@ -45,7 +44,7 @@ struct Life {
     deadline: LogTime,
 }
 
-/// What happened, to see that a history was worth its name.
+/// Event counts, to check that a history exercised enough.
 #[derive(Default, Debug)]
 struct Tally {
     stamps: usize,
@@ -252,7 +251,7 @@ impl Model {
         }
     }
 
-    /// Holds the lives of all keys against the bound. Seconds of bad oscillators count too.
+    /// Checks all keys' lifetimes against the bound, allowing for oscillator drift.
     fn judge(&mut self, stamp: LogTime) {
         let drift = 2e-6 * DRIFT_PPM_MAX as f64;
         let Self { keys, now, tally, .. } = self;

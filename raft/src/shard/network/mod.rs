@@ -1,29 +1,26 @@
-//! Raft's messages over the connections to the other nodes: the asking half for openraft, and the
-//! answering half for the node's handler.
+//! Raft RPCs over the connections to the other nodes: the client side for openraft, and the server side for the
+//! node's handler.
 //!
-//! What openraft is told about failures decides what it does next: [`Unreachable`] makes it pause
-//! before the next try, [`Timeout`] and [`NetworkError`] do not. So where there is no connection it
-//! hears the first; where an answer is late, the second; where a connection broke with the question
-//! on its way, the third, and at the next try most likely the first.
+//! The error type decides what openraft does next: [`Unreachable`] makes it back off before retrying, [`Timeout`]
+//! and [`NetworkError`] do not. It gets the first when there is no connection, the second when a reply is late, and
+//! the third when a connection breaks with the request in flight (and most likely the first on the retry).
 //!
-//! # Evidence
+//! # Acknowledgement times
 //!
-//! Who has followed this replica, and until which of its messages: evidence of its own.
+//! This module tracks the newest message that each follower has acknowledged.
 //!
-//! openraft keeps a clock of that too, but its clock may run ahead. An answer to entries makes it
-//! believe that the follower has also taken an empty message that left after them and ends at the
-//! same entry (the one that tells how far is committed):
+//! openraft tracks that too, but its clock may run ahead. It takes a reply to entries as also acknowledging a later
+//! empty message that ends at the same entry (the one that carries the commit index):
 //!
 //! ```text
 //!   leader     t0: entries ------\    t2: empty ---- lost
 //!   follower                      taken -- answer ------> openraft: "it followed me at t2"
 //! ```
 //!
-//! If the answer took long, the follower's support may be over while the leader still counts on it.
-//! Holding the answer back until the empty message is answered too would cure that, but wherever the
-//! empty message is late or lost, the entries would have to be sent again. So openraft hears of every
-//! answer at once, and what reads rest on is counted here: a message counts when that very message
-//! is answered.
+//! If the reply was slow, the follower's lease may have expired while the leader still relies on it. Delaying the
+//! reply until the empty message is acknowledged too would fix that, but the entries would have to be resent
+//! whenever the empty message is late or lost. So openraft gets every reply at once, and reads rely on the times
+//! kept here: a message counts only when it is itself acknowledged.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -68,7 +65,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-/// The way from one replica to the others of its group.
+/// A replica's connections to the rest of its group.
 #[derive(Clone)]
 pub struct Network {
     transport: Transport,
@@ -76,22 +73,22 @@ pub struct Network {
     from: ReplicaId,
     condemn: Condemn,
     support: AckTimes,
-    /// The last index up to which others were told that the log is committed.
+    /// The highest commit index sent to other replicas.
     told_committed: Arc<AtomicU64>,
-    /// The first entry that the log still keeps for followers, whoever lacks those before it.
+    /// The first entry that the log retains for followers, even if one needs earlier ones.
     kept_from: watch::Sender<u64>,
 }
 
-/// Told of a node that turned out to have lost entries that it had answered for.
+/// Called with a node that has lost entries it had acknowledged.
 pub type Condemn = Arc<dyn Fn(NodeId) + Send + Sync>;
 
-/// The way from one replica to one other.
+/// The link from one replica to one other.
 #[derive(Clone)]
 pub struct Route {
     network: Network,
     to: ReplicaId,
-    /// The index after the last entry that the other replica has answered for. openraft makes a new
-    /// route for each term in which it leads, and within a term no follower may cut its log.
+    /// The index after the last entry that the other replica acknowledged. openraft makes a new route for each term
+    /// in which it leads, and within a term no follower may truncate its log.
     answered: Arc<AtomicU64>,
 }
 
@@ -103,7 +100,7 @@ impl Network {
         Self { transport, group, from, condemn, support, told_committed, kept_from }
     }
 
-    /// Returns how long `node` supports a leader, if it is this one (`own`) or has said so.
+    /// Returns the lease duration of `node`: `own` for this node, else the one it announced.
     pub fn lease_of(&self, node: NodeId, own: Duration) -> Option<Duration> {
         if node == self.from.node() {
             return Some(own);
@@ -111,25 +108,25 @@ impl Network {
         Some(self.transport.peer(node)?.announced()?.lease)
     }
 
-    /// Returns which of this replica's messages the others have followed.
+    /// Returns which of this replica's messages the others have acknowledged.
     pub fn support(&self) -> &AckTimes {
         &self.support
     }
 
-    /// Returns the last index that another replica can have applied on the word of this one, and so
-    /// shown to somebody: 0 if there is none.
+    /// Returns the highest commit index sent to other replicas, which they may have applied and exposed to reads: 0
+    /// if there is none.
     pub fn told_committed(&self) -> u64 {
         self.told_committed.load(Ordering::Acquire)
     }
 
-    /// Notes what a request is about to tell.
+    /// Records the commit index of an outgoing request.
     fn tell_committed(&self, request: &AppendEntriesRequest<Types>) {
         let index = request.leader_commit.map_or(0, |committed| committed.index);
         self.told_committed.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// Ends the streams that are still busy with entries before `index`: openraft keeps what a
-    /// stream may read, and then sends a snapshot to whoever lacks what is gone.
+    /// Ends streams that are still sending entries before `index`. openraft retains what a stream may read;
+    /// afterwards it sends a snapshot to followers that need purged entries.
     pub fn keep_from(&self, index: u64) {
         self.kept_from.send_if_modified(|kept_from| {
             let is_later = *kept_from < index;
@@ -138,7 +135,7 @@ impl Network {
         });
     }
 
-    /// Returns the way to the replica `to`.
+    /// Returns the route to the replica `to`.
     pub fn route(&self, to: ReplicaId) -> Route {
         Route { network: self.clone(), to, answered: Arc::default() }
     }
@@ -155,12 +152,12 @@ impl RaftNetworkFactory<Types> for Network {
 /// One answer of a stream.
 type Item = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// Says that the other node cannot be asked now.
+/// Returns the error for an unreachable node.
 fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-/// Says what became of a request that was sent.
+/// Maps a sent request's failure to an RPC error.
 fn unanswered(error: NoAnswer) -> RPCError<Types> {
     match error {
         NoAnswer::Lost { .. } => RPCError::Network(NetworkError::new(&error)),
@@ -169,7 +166,7 @@ fn unanswered(error: NoAnswer) -> RPCError<Types> {
     }
 }
 
-/// Says that an answer means nothing.
+/// Returns the error for a malformed reply.
 fn malformed(error: DecodeError) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
@@ -187,10 +184,10 @@ impl fmt::Debug for Route {
 }
 
 impl Route {
-    /// Follows what the other replica answers for, and finds out if it has lost some of it.
+    /// Tracks what the other replica has acknowledged, and detects if it has lost any of it.
     ///
-    /// Its peers hear once a second how far its log reaches, so a log that lost only what it got
-    /// since then passes the handshake. Here it shows: it must not vote, and stops.
+    /// Peers learn its last log index once a second, so a log that lost only newer entries passes the handshake.
+    /// That is detected here: the replica must not vote, and stops.
     fn follow(&self, answer: StreamAppendResult<Types>) -> Item {
         match &answer {
             Ok(last) => {
@@ -239,7 +236,7 @@ impl Route {
         decode_answer(answer).map_err(malformed)
     }
 
-    /// Says that an answer is late.
+    /// Returns the error for a late reply.
     fn late(&self, action: RPCTypes, timeout: Duration) -> RPCError<Types> {
         let (id, target) = (self.network.from.0, self.to.0);
         RPCError::Timeout(Timeout { action, id, target, timeout })
@@ -317,8 +314,7 @@ impl RaftNetworkV2<Types> for Route {
 
 /// Answers a request of Raft that needs no more than the replica: vote, pre-vote and transfer leader.
 ///
-/// The first poll reads the request and hands it over, so requests that are polled in the order of
-/// their arrival are taken in it.
+/// The first poll decodes and submits the request, so requests polled in arrival order are processed in that order.
 pub async fn answer<SM>(raft: &Raft<Types, SM>, kind: Kind, body: Bytes) -> Result<Bytes, Refused>
 where
     SM: RaftStateMachine<Types>,
@@ -358,7 +354,7 @@ where
 }
 
 /// Answers an append, if `admit` finds room for its entries. A heartbeat needs none. `follows` is called unless the
-/// sender leads no more.
+/// sender is no longer the leader.
 pub async fn append<SM, R>(
     raft: &Raft<Types, SM>,
     body: Bytes,
@@ -394,7 +390,7 @@ fn answered<M: Encode>(answer: Result<M, RaftError<Types>>) -> Result<Bytes, Ref
     }
 }
 
-/// A moment, before or after each other one of the same replica even if no time passed in between.
+/// An instant that is strictly ordered among those of the same replica, even if no time passed between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
     number: u64,
@@ -402,12 +398,11 @@ pub struct Moment {
     pub at: Instant,
 }
 
-/// The messages of one replica that others have followed. Cheap to clone; all clones are one.
+/// Which of a replica's messages the others acknowledged. Cheap to clone; clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct AckTimes {
     moments: Arc<AtomicU64>,
-    /// Of each replica the newest message it followed: the vote that was sent with it, and a moment
-    /// before it left.
+    /// Per replica, the newest message it acknowledged: the vote sent with it, and a moment before it was sent.
     followed: Arc<Mutex<BTreeMap<ReplicaId, (Vote, Moment)>>>,
 }
 
@@ -418,15 +413,14 @@ impl AckTimes {
         Moment { number, at: Instant::now() }
     }
 
-    /// Notes that `by` followed a message of this replica that left after `before`.
+    /// Records that `by` acknowledged a message sent after `before`.
     fn note(&self, by: ReplicaId, vote: Vote, before: Moment) {
         let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = followed.entry(by).or_insert((vote, before));
         *newest = (vote, before).max(*newest);
     }
 
-    /// Returns a moment before the newest message left that `by` followed, if it was sent with
-    /// `vote`.
+    /// Returns a moment before the newest message acknowledged by `by` was sent, if it carried `vote`.
     pub fn newest(&self, by: ReplicaId, vote: Vote) -> Option<Moment> {
         let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
         followed.get(&by).filter(|(with, _)| *with == vote).map(|(_, moment)| *moment)

@@ -23,7 +23,7 @@ use crate::transport::frame::Kind;
 use crate::transport::link::{NotSent, Waiting};
 use crate::transport::peer::SnapshotLink;
 
-/// Sends `snapshot` and returns what the replica that installed it says.
+/// Sends `snapshot` and returns the reply of the replica that installed it.
 pub(super) async fn send(
     route: &Route,
     vote: RaftVote,
@@ -88,8 +88,8 @@ impl Transfer<'_> {
     }
 }
 
-/// Says that the snapshot cannot be read here. The replica leads on: its state is in memory, and
-/// the next snapshot takes the place of this one.
+/// Returns the error for a locally unreadable snapshot. The replica stays leader: its state is in
+/// memory, and the next snapshot replaces this one.
 fn unreadable(error: &SnapshotError) -> StreamingError<Types> {
     tracing::error!(%error, "a snapshot cannot be read; the next one will be sent instead");
     StreamingError::Unreachable(Unreachable::new(error))

@@ -1,33 +1,31 @@
-//! Replication, pipelined: requests of one stream are on their way together.
+//! Pipelined replication: a stream has several requests in flight.
 //!
 //! The transport keeps their order, and the follower enqueues them in it, so answers are awaited
 //! in that order too. A stream ends at the first answer that is not a success; openraft then starts
 //! a new one from where the follower really is.
 //!
-//! # Commits wait for company
+//! # Piggybacking the commit index
 //!
-//! Once a majority has an entry, openraft tells each follower so at once, by a request without
-//! entries, although the next entry is mostly on its heels and tells the same:
+//! Once a majority has an entry, openraft at once sends each follower an empty request with the new commit index,
+//! although the next entry usually follows immediately and carries it too:
 //!
 //! ```text
 //!   openraft   entry 7      committed 7      entry 8, committed 7
 //!   wire       entry 7      (held)           entry 8, committed 7
 //! ```
 //!
-//! So a request without entries is held for [`COMMIT_HOLD`] at most, and dropped when one follows
-//! that is as good: its commit index is no smaller and it starts where the other did, for what a stream tells
-//! only grows. To the follower that is the loss of a message, which Raft allows. To openraft it is nothing:
-//! no answer is made up for what was dropped, and it never counts answers, but takes each as one to
-//! all requests up to where it matches. What a follower supports is counted by messages that were
-//! answered themselves (`support.rs`), so no lease rests on one that never left. What it
-//! costs: a follower may apply an entry that long after the leader. Heartbeats, which confirm a leader, do not come
-//! this way and are never held.
+//! So an empty request is held for at most [`COMMIT_HOLD`], and dropped if a later one supersedes it: its commit
+//! index is no smaller and it starts at the same place, since a stream only moves forward. The follower sees a lost
+//! message, which Raft allows. openraft sees nothing: no reply is faked for the dropped request, and it never
+//! counts replies, but applies each to all requests up to the matched index. Leases count only messages that were
+//! themselves acknowledged (`AckTimes`), so none relies on an unsent one. The cost: a follower may apply an entry
+//! that much later than the leader. Heartbeats, which confirm a leader, take another path and are never held.
 //!
-//! # Followers that are slow
+//! # Slow followers
 //!
-//! What is on its way to a follower is what it takes in about [`APPENDS_DELAY_MAX`]: more would only wait in
-//! front of a slow link, where heartbeats and other shards wait behind it. And where the log runs out of
-//! room, it does not wait for a follower that still needs what the newest snapshot has: its stream ends.
+//! The in-flight window is what a follower accepts in about [`APPENDS_DELAY_MAX`]: more would only queue at a slow
+//! link, delaying heartbeats and other shards. And when the log runs out of space, it does not wait for a follower
+//! that still needs entries covered by the newest snapshot: that stream is closed.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -58,8 +56,8 @@ use crate::types::{ReplicaId, Vote};
 /// How long a request waits before it tries a full queue again.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(10);
 
-/// Returns how long the answer to `request` may take. openraft's own figure is a heartbeat's
-/// interval, in which a slow disk does not store a full request.
+/// Returns the reply timeout for `request`. openraft's own is one heartbeat interval, too short for a slow disk to
+/// store a full request.
 pub(super) fn patience(request: &AppendEntriesRequest<Types>, option: &RPCOption) -> Duration {
     match request.entries.is_empty() {
         true => option.hard_ttl(),
@@ -73,19 +71,19 @@ pub(super) struct Pipeline<'s, S> {
     /// `None` once it has ended.
     input: Option<S>,
     option: RPCOption,
-    /// A request that found the connection's queue full, and when it is tried again: others of
-    /// this node fill that queue, and it drains without telling.
+    /// A request that found the connection's queue full, and its retry timer: other streams on this node share that
+    /// queue, and it drains without notification.
     refused: Option<(Request, Pin<Box<Sleep>>)>,
-    /// The newest request without entries since the last one that was sent, if it waits for company.
+    /// The newest request without entries since the last one that was sent, if it is being held.
     held: Option<AppendEntriesRequest<Types>>,
     /// Until when.
     hold: Pin<Box<Sleep>>,
     /// Oldest first.
     sent: VecDeque<(Request, Waiting)>,
     sent_bytes: usize,
-    /// Beyond how many of them no more are sent.
+    /// The limit on bytes in flight.
     window_bytes: usize,
-    /// When the oldest answer is late.
+    /// Timeout for the oldest reply.
     alarm: Pin<Box<Sleep>>,
 }
 
@@ -97,7 +95,7 @@ struct Request {
     before: Option<RaftLogId>,
     last: Option<RaftLogId>,
     patience: Duration,
-    /// Bytes that were on their way when it left, its own among them.
+    /// Bytes in flight when it was sent, including its own.
     among_bytes: usize,
 }
 
@@ -139,7 +137,7 @@ where
         Box::pin(answers)
     }
 
-    /// Returns the next answer, and looks again when the log gives up entries.
+    /// Returns the next reply, rechecking whenever the log's retention point moves.
     async fn next(&mut self, kept_from: &mut watch::Receiver<u64>) -> Option<Item> {
         loop {
             tokio::select! {
@@ -191,7 +189,7 @@ where
         Ok(())
     }
 
-    /// Fails where the follower still needs entries that the log does not keep any more.
+    /// Fails if the follower still needs entries that the log no longer retains.
     fn check_pace(&self) -> Result<(), RPCError<Types>> {
         let sent = self.sent.iter().map(|(request, _)| request);
         let mut unanswered = sent.chain(self.refused.as_ref().map(|(request, _)| request));
@@ -207,8 +205,8 @@ where
         Err(RPCError::Network(NetworkError::new(&outrun)))
     }
 
-    /// Lets as much be on its way as the follower takes in [`APPENDS_DELAY_MAX`], going by a request
-    /// that it has just answered.
+    /// Sets the window to what the follower accepts in [`APPENDS_DELAY_MAX`], estimated from a request that it has
+    /// just acknowledged.
     fn widen(&mut self, answered: &Request) {
         let took_us = answered.made.at.elapsed().as_micros().max(1);
         let bytes = answered.among_bytes as u128 * APPENDS_DELAY_MAX.as_micros() / took_us;
@@ -225,7 +223,7 @@ where
         Poll::Ready(next.map(|request| self.encode(&request)))
     }
 
-    /// Takes from the input what is not to wait, or what has waited long enough.
+    /// Returns the next request that need not be held, or whose hold has expired.
     fn next_unheld(&mut self, cx: &mut Context<'_>) -> Poll<Option<AppendEntriesRequest<Types>>> {
         while let Some(input) = &mut self.input {
             match input.poll_next_unpin(cx) {

@@ -17,11 +17,11 @@ const VERSION: u8 = 1;
 /// The first message of a snapshot's transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotBegin {
-    /// Tells this transfer from others of the same sender and group.
+    /// Identifies the transfer within its sender and group.
     pub transfer: u64,
     /// The vote of the leader that sends it.
     pub vote: RaftVote,
-    /// What is to come.
+    /// Describes the snapshot.
     pub manifest: Manifest,
 }
 
@@ -54,7 +54,7 @@ pub fn decode_request<M: Decode>(body: Bytes) -> Result<(ReplicaId, M), DecodeEr
     Decode::from_versioned(body, VERSION, "a Raft request")
 }
 
-/// Refuses a request that is for another replica than the one here: one that is gone.
+/// Rejects a request addressed to a former replica rather than the local one.
 pub fn check_target(to: ReplicaId, here: ReplicaId) -> Result<(), Refused> {
     if to != here {
         let text = format!("the replica here is {here}, not {to}");

@@ -1,4 +1,4 @@
-//! The bytes of Raft's messages.
+//! The wire format of Raft RPCs.
 //!
 //! ```text
 //! request   1 | to u64 | message          answer   1 | message
@@ -21,8 +21,8 @@
 //! manifest  group u64 | log id | chunks u64 | bytes u64 | hash u128 | length u32 | membership
 //! ```
 //!
-//! `to` is the replica that the request is for: a replica that came back under another id must not
-//! take messages for the one it was. Payloads are sent as they are: kind 0 is blank, 1 an encoded
+//! `to` is the target replica: a replica that came back under another id must not accept messages
+//! for its old id. Payloads are sent as they are: kind 0 is blank, 1 an encoded
 //! [`crate::command::Entry`], 2 `members`.
 
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ pub enum PayloadKind {
 
 layout!(enum PayloadKind as u8, "payload", [Self::Blank, Self::Commands, Self::Membership]);
 
-/// Takes an entry apart: where it stands, what it holds, and that in bytes.
+/// Splits an entry into its position, payload kind and payload bytes.
 pub fn split_entry(entry: &RaftEntry) -> (LogPosition, PayloadKind, Bytes) {
     let (kind, bytes) = match &entry.payload {
         EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()),
@@ -82,7 +82,7 @@ pub fn join_entry(
     Ok(RaftEntry { log_id: log_id(position), payload })
 }
 
-/// Returns what openraft wants to know of a snapshot.
+/// Returns openraft's metadata for a snapshot.
 pub fn snapshot_meta(manifest: &Manifest) -> Result<SnapshotMetaOf<Types>, DecodeError> {
     let last_membership = RaftStoredMembership::from_bytes(manifest.membership.clone())?;
     Ok(SnapshotMetaOf::<Types> { last_log_id: Some(log_id(manifest.position)), last_membership })

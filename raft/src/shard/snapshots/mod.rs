@@ -9,11 +9,11 @@
 //!            and followers that lag behind the newest get entries
 //! ```
 //!
-//! A snapshot counts once it was read back and every hash matched. The floor is the older of two
-//! that count, so what is damaged later always leaves a pair that works. Writing never fails the
-//! replica: without room the log fills up to its bound, and proposals are refused until there is.
+//! A snapshot is verified once read back with all hashes matching. The floor is the older of two
+//! verified ones, so later damage always leaves a usable pair. A failed write never stops the replica:
+//! without disk space the log fills to its limit, and proposals are rejected until there is space.
 //!
-//! Writing a snapshot, at a pace that leaves the disk to the log.
+//! Snapshot writes are throttled to leave disk bandwidth for the log.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -52,13 +52,13 @@ pub struct ShardSnapshots {
     log: GroupLog,
     /// The manifest that was last written or read: most often the newest.
     known: Arc<Mutex<Option<Manifest>>>,
-    /// A snapshot that openraft is about to be told of.
+    /// A snapshot that openraft is about to adopt.
     ready: Arc<Mutex<Option<LogPosition>>>,
-    /// The published snapshots that were read whole, since this start, and found to be right.
+    /// The published snapshots verified since this start.
     checked: Arc<Mutex<BTreeSet<LogPosition>>>,
     /// The state before the last entry, where a mutant asks for it.
     before: Arc<Mutex<Option<State>>>,
-    /// Held by whoever saves or gives up snapshots: what one of two saw would not hold for long.
+    /// Held while saving or removing snapshots, so that neither acts on an outdated view.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -87,10 +87,9 @@ impl ShardSnapshots {
         self.group
     }
 
-    /// Writes, publishes and checks a snapshot, then drops all but it and the one before that
-    /// counts.
+    /// Writes, publishes and checks a snapshot, then drops all but it and the previous verified one.
     ///
-    /// On an error the earlier snapshots stand as they were.
+    /// On error, the earlier snapshots are unchanged.
     pub async fn save(&self, mut content: Content) -> Result<LogPosition, SnapshotError> {
         if Mutant::SnapshotMissesLast.is_on()
             && let Some(before) = lock(&self.before).clone()
@@ -114,7 +113,7 @@ impl ShardSnapshots {
         if !self.is_checked(position)
             && let Err(error) = self.check(position).await
         {
-            // Nobody relies on it yet, and unchecked it must not pass for one to fall back to.
+            // Nothing relies on it yet, and unverified it must not serve as a fallback.
             self.remove(position).await?;
             return Err(error);
         }
@@ -128,8 +127,8 @@ impl ShardSnapshots {
         *lock(&self.before) = Some(state);
     }
 
-    /// Drops all but the snapshot at `newest`, which counts, and the one before it that counts. If
-    /// there is none, what is there stays.
+    /// Drops all but the verified snapshot at `newest` and the previous verified one. If there is no
+    /// previous one, drops nothing.
     async fn keep_two(&self, newest: LogPosition) -> io::Result<()> {
         let listed = self.list().await?;
         let older = listed.iter().copied().find(|&at| at < newest && self.is_checked(at));
@@ -141,8 +140,8 @@ impl ShardSnapshots {
         Ok(())
     }
 
-    /// Gives up the fall-back: the newest snapshot, which is read back first, must do, so that the
-    /// log below it can go.
+    /// Drops the fallback after verifying the newest snapshot, so that the log below the newest can be
+    /// purged.
     pub async fn drop_older(&self, newest: LogPosition) -> Result<(), SnapshotError> {
         let _turn = self.turn.lock().await;
         let is_alone = self.list().await?.iter().all(|&at| newest <= at);
@@ -159,7 +158,7 @@ impl ShardSnapshots {
         Ok(self.remove_below(newest).await?)
     }
 
-    /// Reads a snapshot back, and notes that it is as it was written.
+    /// Reads a snapshot back and marks it verified.
     async fn check(&self, position: LogPosition) -> Result<(), SnapshotError> {
         let (store, group) = (Arc::clone(&self.store), self.group);
         let check = move || {
@@ -171,7 +170,7 @@ impl ShardSnapshots {
         Ok(self.count(position, bytes).await?)
     }
 
-    /// Notes that a snapshot of so many bytes was read whole: from here on it counts.
+    /// Marks a fully read snapshot of `bytes` bytes as verified.
     async fn count(&self, position: LogPosition, bytes: u64) -> io::Result<()> {
         lock(&self.checked).insert(position);
         Ok(self.log.note_snapshot(Some(position), bytes).await?)
@@ -181,12 +180,12 @@ impl ShardSnapshots {
         lock(&self.checked).contains(&position)
     }
 
-    /// Has the snapshot at `position` be the next that openraft gets.
+    /// Makes the snapshot at `position` the next that openraft gets.
     pub fn make_ready(&self, position: LogPosition) {
         *lock(&self.ready) = Some(position);
     }
 
-    /// Returns the snapshot that lies ready, once.
+    /// Takes the snapshot that is ready, if any.
     pub async fn take_ready(&self) -> io::Result<Option<RaftSnapshot>> {
         let Some(position) = lock(&self.ready).take() else { return Ok(None) };
         match self.data(position).await {
@@ -242,7 +241,7 @@ impl ShardSnapshots {
         self.run(move || writer.chunk(&chunk).map(|()| writer)).await
     }
 
-    /// Gives up what has come from a peer so far, and returns once its files are gone.
+    /// Discards a partly received snapshot, and returns once its files are removed.
     pub async fn abandon(&self, writer: Box<dyn SnapshotWriter>) {
         let dropped = move || {
             drop(writer);
@@ -259,7 +258,7 @@ impl ShardSnapshots {
         manifest: Manifest,
     ) -> Result<SnapshotData, SnapshotError> {
         let published = manifest.clone();
-        // Whoever installs it reads it whole.
+        // Installing it reads all of it.
         let _is_checked: bool = self.run(move || writer.publish(&manifest)).await?;
         self.note(published.clone());
         Ok(SnapshotData::new(published, Arc::clone(&self.store)))
@@ -296,7 +295,7 @@ impl ShardSnapshots {
         Ok(content)
     }
 
-    /// Loads a snapshot whose manifest is not known yet. It is opened once, for that costs a copy of it.
+    /// Loads a snapshot whose manifest is not known yet. It is opened once, because opening copies it.
     async fn load_at(&self, position: LogPosition) -> Result<Content, SnapshotError> {
         let (store, group) = (Arc::clone(&self.store), self.group);
         let read = move || {
@@ -380,7 +379,7 @@ fn load(reader: &mut dyn SnapshotReader) -> Result<Content, SnapshotError> {
     loaded(loader, &manifest)
 }
 
-/// Returns what a snapshot holds whose chunks were all read.
+/// Returns the content of a fully read snapshot.
 fn loaded(loader: Loader, manifest: &Manifest) -> Result<Content, SnapshotError> {
     let state = loader.finish().map_err(|error| unreadable(manifest, error))?;
     let membership = membership(manifest).map_err(|error| damaged(manifest, error.to_string()))?;
@@ -389,7 +388,7 @@ fn loaded(loader: Loader, manifest: &Manifest) -> Result<Content, SnapshotError>
 
 fn unreadable(manifest: &Manifest, error: LoadError) -> SnapshotError {
     match error {
-        // Its chunks are what was written: by a release that this one is older than.
+        // The chunks are intact, so a newer release wrote them.
         LoadError::Malformed(
             DecodeError::UnknownVersion { .. } | DecodeError::UnknownTag { .. },
         ) => SnapshotError::Io(io::Error::new(io::ErrorKind::Unsupported, error)),

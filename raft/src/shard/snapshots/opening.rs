@@ -1,11 +1,11 @@
-//! What a shard starts from.
+//! Recovery of a shard at startup.
 //!
-//! Applying what the log has after a snapshot, before anybody waits for it.
+//! The log after the snapshot is replayed before the shard serves requests.
 //!
 //! openraft would do so as well: 64 entries at a time, on the thread that serves requests, and for one shard
 //! after the other. Here the shards of a node do it side by side.
 //!
-//! What a replica holds whose node does not run: its newest snapshot that is whole, and the log above it.
+//! A stopped node's replica is read the same way: its newest intact snapshot, then the log above it.
 
 use std::io;
 
@@ -23,14 +23,14 @@ use crate::wal::{LogClosed, LogEntry, StoredLog};
 pub enum Found {
     /// A snapshot, or none where none is needed, and the log that follows it.
     Content(Box<Content>),
-    /// The log was purged, and no snapshot that it follows can be read: a peer must help out.
+    /// The log was purged, and no matching snapshot is readable: fetch one from a peer.
     Missing,
 }
 
 /// Why a shard could not be opened. Nothing was deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The disk did not answer. It may, another time.
+    /// An I/O error, possibly transient.
     #[error(
         "the snapshots of {group} cannot be read: {source}; nothing was changed; check the disk and start again"
     )]
@@ -40,7 +40,7 @@ pub enum OpenError {
         /// What the disk said.
         source: io::Error,
     },
-    /// What was read is of no use to this process, however often it reads it.
+    /// The data is unusable by this process; retrying will not help.
     #[error("what {group} has on disk cannot be used: {source}; nothing was changed; {advice}")]
     Unfit {
         /// Whose it is.
@@ -53,7 +53,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Tells what may heal from what cannot.
+    /// Separates transient from permanent errors.
     #[expect(clippy::wildcard_enum_match_arm, reason = "what a system may say has no end")]
     pub(super) fn of(group: GroupId, source: io::Error) -> Self {
         let advice = match source.kind() {
@@ -71,9 +71,9 @@ impl OpenError {
 }
 
 impl ShardSnapshots {
-    /// Chooses the newest snapshot that is whole and that the log follows, removes damaged ones,
-    /// has the log start from it, and applies what is committed. Reading one takes a turn: all of a node's
-    /// at the same time would take far more memory than what comes of it.
+    /// Picks the newest intact snapshot that the log continues from, removes damaged ones, starts the log
+    /// there, and applies committed entries. Loads are queued: loading all of a node's snapshots at once
+    /// would need far more memory than the resulting states.
     pub async fn open(&self, turns: &SnapshotQueue) -> Result<Found, OpenError> {
         let refuse = |source| OpenError::of(self.group, source);
         for position in self.list().await.map_err(refuse)? {
@@ -149,15 +149,15 @@ pub struct Stored {
     pub content: Content,
     /// The last entry that the replica knew to be committed.
     pub committed: Option<LogPosition>,
-    /// How many entries of its log come after that one. A majority may have them, or none but this
-    /// replica; some may have been given up since.
+    /// How many entries of its log come after that one. They may be on a majority or only on this replica;
+    /// some may have been discarded since.
     pub uncommitted: u64,
     /// Snapshots that are newer and damaged.
     pub damaged: Vec<String>,
 }
 
 impl Stored {
-    /// Returns how far the replica of `group` has come by what is certain, without reading it.
+    /// Returns the last position known to be committed in `group`, without loading the replica.
     pub fn reach(
         store: &dyn Snapshots,
         log: &StoredLog,
@@ -166,8 +166,8 @@ impl Stored {
         Ok(log.state(group).committed.max(store.list(group)?.first().copied()))
     }
 
-    /// Reads a replica, with the entries that are not known to be committed if `all` are wanted. `None`:
-    /// its log goes on from a snapshot that is not there, or damaged.
+    /// Reads a replica, including entries not known to be committed if `all` is set. `None`: its log
+    /// continues from a missing or damaged snapshot.
     pub fn read(
         store: &dyn Snapshots,
         log: &StoredLog,

@@ -2,7 +2,7 @@
 //!
 //! Heartbeats, as a follower sees them.
 //!
-//! Who builds a snapshot when.
+//! The scheduling of snapshots.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -191,7 +191,7 @@ async fn heartbeats_of_all_shards_arrive_together_and_keep_leaders() {
             let before = Instant::now();
             shards.iter().for_each(Shard::beat);
             sleep(TIMERS.heartbeat).await;
-            // A heartbeat of each comes at once, none is skipped and none comes beside.
+            // Each group's heartbeat arrives at once, with none skipped and none extra.
             let mut beat = std::mem::take(&mut *heard.lock().unwrap());
             beat.sort_by_key(|&(_, group)| group);
             let groups: Vec<_> = beat.iter().map(|&(_, group)| group).collect();
@@ -223,7 +223,7 @@ async fn of_those_that_are_asked_one_at_most_is_before_a_pressed_one() {
     let mut second = second;
     assert!((&mut second).now_or_never().is_none(), "the pressed one is next");
     drop(pressed.await);
-    // One that gives up leaves its place.
+    // A cancelled waiter leaves the queue.
     drop(second);
     drop(third.await);
 }
@@ -246,7 +246,7 @@ async fn waiting_snapshot_moves_up_when_its_log_fills() {
     drop(first.await);
     assert!((&mut second).now_or_never().is_none(), "the pressed one is next");
     assert!(waits.await.is_some());
-    // Where the log is closed there is nothing to make room in.
+    // A closed log needs no compaction.
     pressure.send_replace(Pressure::default());
     drop((pressure, second));
     assert!(wait_for_turn(&turns, &mut pressed, GROUP).await.is_none());

@@ -38,7 +38,7 @@ pub(super) fn log(sync_latency: Duration) -> Wal {
     wal
 }
 
-/// Returns the transport of a node that answers so.
+/// Returns the transport of a node with this handler.
 pub(super) async fn transport(fabric: &Fabric, node: NodeId, handle: Handler) -> Transport {
     let presented = PeerInfo {
         member: Some(Member { cluster: ClusterId(1), node }),
@@ -178,7 +178,7 @@ async fn an_outstanding_entry_does_not_hold_other_shards() {
         let other = shard(2, &quick, &pacer).await;
         let mut outstanding = submit(&held, &slow, put(1)).reply;
         sleep(Duration::from_millis(10)).await;
-        // What gathers behind it is counted, and no reason to wait.
+        // Commands queued behind it are counted, but cause no wait.
         let queued: Vec<_> = (0..50).map(|_| submit(&held, &slow, put(1))).collect();
         let before = Instant::now();
         for _ in 0..20 {

@@ -57,7 +57,7 @@ async fn transport(fabric: &Fabric, node: u32, handle: Handler) -> Transport {
     Transport::start(net, &address(node), Default::default(), callbacks).await.unwrap()
 }
 
-/// Returns the way from a leader on node 1 to a follower on node 2 that answers so.
+/// Returns the route from a leader on node 1 to a follower on node 2 with this handler.
 async fn route(fabric: &Fabric, handle: Handler) -> Route {
     let refuse: Handler = Arc::new(|_| panic!("the leader is asked nothing"));
     let leader = transport(fabric, 1, refuse).await;
@@ -143,7 +143,7 @@ async fn more_than_the_queue_holds_waits_for_room() {
     with_seed(2, async {
         let fabric = Fabric::new(2);
         let mut route = route(&fabric, follower(Duration::ZERO, |_| Answer::Success)).await;
-        // Others of this node have filled the connection.
+        // Other streams have filled the connection.
         let peer = route.network.transport.peer(NodeId(2)).unwrap();
         let heartbeat = encode_request(FOLLOWER, &append(0, None));
         while peer.request(Kind::Append, GROUP, heartbeat.clone()).is_ok() {}
@@ -237,7 +237,7 @@ async fn arrivals(
         };
         let fabric = Fabric::new(seed);
         let mut route = route(&fabric, follower(Duration::ZERO, note)).await;
-        // What arrives has left just now.
+        // No latency: arrival time equals send time.
         fabric.set_latency(Duration::ZERO, Duration::ZERO);
         let start = Instant::now();
         let at = move |ms| tokio::time::sleep_until(start + Duration::from_millis(ms));
@@ -272,7 +272,7 @@ async fn a_commit_goes_with_the_next_entry() {
     let arrived = arrivals(13, &appends, 100).await;
     let expected = [(1, 6), (1, 7), (1, 8)];
     assert_eq!(arrived.iter().map(|(n, at, _)| (*n, *at)).collect::<Vec<_>>(), expected);
-    // What it was held for does not hold the entry.
+    // The hold does not delay the entry.
     assert!(arrived[1].2 <= 5 && arrived[2].2 <= 7, "{arrived:?}");
 }
 
@@ -288,7 +288,7 @@ async fn a_commit_that_nothing_follows_leaves_by_itself() {
     let commits: Vec<_> = arrived.iter().map(|(n, at, _)| (*n, *at)).collect();
     assert_eq!(commits, [(1, 6), (0, 7), (0, 8)], "the newest stands for those before it");
     let hold_ms = COMMIT_HOLD.as_millis();
-    // The first that was held sets the time.
+    // The first held request starts the timer.
     assert!((10 + hold_ms..10 + hold_ms + 3).contains(&arrived[1].2), "{arrived:?}");
     // The end of the stream holds nothing back.
     assert!((42..45).contains(&arrived[2].2), "{arrived:?}");

@@ -1,4 +1,4 @@
-//! Snapshots on their way to a follower.
+//! Sending snapshots to a follower.
 
 use super::*;
 use crate::codec::Encode;
@@ -6,7 +6,7 @@ use crate::shard::rpc;
 use crate::shard::rpc::messages::{SnapshotBegin, SnapshotChunk, SnapshotFinish};
 use crate::snapshot::{Manifest, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Thread};
 
-/// A snapshot whose chunks say their numbers.
+/// A snapshot whose chunks contain their numbers.
 #[derive(Clone, Debug)]
 struct Numbers {
     manifest: Manifest,
@@ -80,7 +80,7 @@ fn snapshot(damaged: bool) -> SnapshotOf<Types, SnapshotData> {
     SnapshotOf::<Types, SnapshotData> { meta, snapshot: data }
 }
 
-/// A follower that takes snapshots down.
+/// A follower that records snapshots.
 fn receiver(taken: &Arc<Mutex<Vec<String>>>) -> Handler {
     let taken = Arc::clone(taken);
     Arc::new(move |incoming| {
