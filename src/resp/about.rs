@@ -1,4 +1,4 @@
-//! What a node says of its commands and settings in the words of Redis: `COMMAND`, `CONFIG`.
+//! `COMMAND` and `CONFIG`: a node's commands and settings, in Redis's format.
 
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
@@ -13,15 +13,15 @@ use super::connection_commands::{CONNECTION_COMMANDS, ConnectionCommand};
 use super::port::Port;
 use super::reply::{count, map, text};
 
-/// What Redis says of options that it does not know.
+/// Redis's error for unknown options.
 pub(super) const SYNTAX_ERROR: &str = "ERR syntax error";
-/// The release of Redis whose commands these are: clients choose by it what they send.
+/// The Redis version that we report: clients use it to choose their commands.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
-/// Bytes of an unknown command, and of its words, that are repeated.
+/// How many bytes of an unknown command and its arguments an error echoes.
 const REPEATED_BYTES_MAX: usize = 128;
 
-/// A command, whoever answers it.
+/// A data operation or a connection command.
 #[derive(Clone, Copy, Debug)]
 enum Command {
     Operation(&'static Operation),
@@ -30,7 +30,7 @@ enum Command {
 
 impl Command {
     fn all() -> impl Iterator<Item = Self> {
-        // Those without keys are parts of what connections answer.
+        // Keyless operations are internal parts of connection commands.
         let operations = OPERATIONS.iter().filter(|it| it.keys != Keys::NONE);
         operations.map(|it| Self::Operation(it)).chain(CONNECTION_COMMANDS.iter().map(Self::Own))
     }
@@ -46,13 +46,13 @@ impl Command {
         }
     }
 
-    /// Returns how many words it has at least.
+    /// Returns its minimum number of arguments.
     fn wants(self) -> usize {
         let words = match self {
             Self::Operation(operation) => operation.words,
             Self::Own(own) => own.words,
         };
-        // Not what is in brackets, some of which are in others.
+        // Skip optional arguments in brackets, which may nest.
         let mut depth = 0;
         let required = |part: char| {
             depth += i32::from(part == '[') - i32::from(part == ']');
@@ -65,7 +65,7 @@ impl Command {
         text(&self.name().to_ascii_lowercase())
     }
 
-    /// Returns it as `COMMAND` has it: name, arity, flags, and the places of its keys.
+    /// Returns its `COMMAND` entry: name, arity, flags and key positions.
     fn described(self) -> Output {
         let (words, keys, flag) = match self {
             Self::Operation(it) if it.writes() => (it.words, it.keys, Some("write")),
@@ -73,7 +73,7 @@ impl Command {
             Self::Own(own) => (own.words, own.keys(), own.is_about_channels().then_some("pubsub")),
         };
         let Keys { first, last, step, counted, sorts, after_streams } = keys;
-        // Where keys are counted by a word, clients ask with COMMAND GETKEYS.
+        // If an argument gives the key count, clients use COMMAND GETKEYS.
         let waits = words.contains("timeout") && keys != Keys::NONE;
         let flags = flag.into_iter().chain(waits.then_some("blocking"));
         let is_open_ended = 0 < counted || sorts || after_streams;
@@ -99,7 +99,7 @@ impl Command {
     }
 }
 
-/// Answers `COMMAND`, which clients ask for the places of keys.
+/// Handles `COMMAND`, which clients use to find key positions.
 pub(super) fn command(words: &[Bytes]) -> Result<Output, Failure> {
     let all = || Command::all().map(Some).collect::<Vec<_>>();
     let named = |names: &[Bytes]| {
@@ -135,10 +135,10 @@ pub(super) fn command(words: &[Bytes]) -> Result<Output, Failure> {
     })
 }
 
-/// Refuses a command of who has subscribed in the older version of the protocol.
+/// Rejects a command from a RESP2 client in subscriber mode.
 pub(super) fn only_listens(port: &Port, words: &[Bytes]) -> Failure {
     match Command::named(&words[0]) {
-        // There are words where they are wanted, or that is what is wrong.
+        // Missing arguments are reported as an arity error instead.
         Some(command) if command.wants() < words.len() => {
             let name = command.name().to_ascii_lowercase();
             let why = format!(
@@ -150,7 +150,7 @@ pub(super) fn only_listens(port: &Port, words: &[Bytes]) -> Failure {
     }
 }
 
-/// Says what is wrong with a command that nobody answers.
+/// Returns the error for a command that has no handler.
 pub(super) fn unanswered(port: &Port, words: &[Bytes]) -> Failure {
     let shown =
         |word: &Bytes| word[..word.len().min(REPEATED_BYTES_MAX)].escape_ascii().to_string();
@@ -226,7 +226,7 @@ async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
     Ok(Output::Done)
 }
 
-/// Returns the settings that clients go by.
+/// Returns the settings that clients rely on.
 fn settings(port: &Port, patterns: &[Bytes]) -> Output {
     let set = *port.stats().settings();
     let settings = [

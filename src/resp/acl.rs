@@ -1,4 +1,4 @@
-//! `ACL`: the cluster's users, in the words of Redis.
+//! `ACL`: the cluster's users, in Redis's format.
 //!
 //! A rule that cannot be honoured exactly is refused, so no user ever gets more than its rules say.
 
@@ -120,7 +120,7 @@ async fn set_user(
     name: &[u8],
     rules: &[Bytes],
 ) -> Result<Output, EditError> {
-    // By its place, not by its text: it may be a password that lacks its `>`.
+    // Report the rule's position, not its text: it may be a password missing its `>`.
     let parsed = rules.iter().zip(1..).map(|(rule, place)| {
         parse(rule).map_err(|why| {
             EditError::Invalid(format!("Error in ACL SETUSER modifier {place}: {why}"))
@@ -200,7 +200,7 @@ fn parse(rule: &Bytes) -> Result<UserEdit, EditError> {
         }
         "resetchannels" => Ok(own(|it| (it.is_admin, it.channels) = Default::default())),
         "clearselectors" => Ok(UserEdit::Roles(BTreeSet::new())),
-        // What RESTORE is given is always checked.
+        // RESTORE payloads are always checked.
         "sanitize-payload" | "skip-sanitize-payload" => Ok(own(|_| {})),
         _ => invalid("Syntax error"),
     }
@@ -235,7 +235,7 @@ fn commands(rule: &str) -> Result<UserEdit, EditError> {
     }
     let rule = command_rule(rule)?;
     Ok(own(move |grant| {
-        // No rule limits an administrator: one that loses a command is none any more.
+        // Rules do not restrict administrators, so removing a command revokes that status.
         grant.is_admin &= rule.starts_with('+');
         if rule.ends_with("@all") {
             grant.commands.clear();
@@ -253,7 +253,7 @@ fn prefix_of(pattern: &str) -> Result<String, EditError> {
     edit::prefix(pattern)
 }
 
-/// Returns a rule about commands as it is stored, if it means anything. Without a sign it allows.
+/// Returns the stored form of a command rule, if it is valid. No sign means allow.
 pub(crate) fn command_rule(rule: &str) -> Result<String, EditError> {
     let sign = if rule.starts_with('-') { '-' } else { '+' };
     let name = rule.strip_prefix(sign).unwrap_or(rule).to_ascii_lowercase();

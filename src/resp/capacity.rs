@@ -1,20 +1,20 @@
-//! Room for what clients have sent in part, and for answers that they have not taken.
+//! Memory budgets for partly received requests and unsent replies.
 //!
 //! ```text
-//!   small     each connection may hold it, and nobody counts
+//!   small     allowed for every connection, and not counted
 //!   large     0 ......................................... the pool for commands, ANSWERS_BYTES_MAX
-//!              whoever needs some takes it               | they wait; who has held his for longest
-//!                                                        | is cut off, after a while
+//!              reserved on demand                        | clients wait; after a while, the one that
+//!                                                        | has held memory longest is disconnected
 //! ```
 //!
-//! So a client that reads nothing, or sends half a value and falls silent, costs others a moment at most, and the
-//! node a bounded part of its memory.
+//! So a client that reads nothing, or stalls halfway through a value, delays others only briefly and holds a bounded
+//! amount of the node's memory.
 //!
-//! # Nobody waits for ever
+//! # No deadlock
 //!
-//! A command waits for room once, when it turns out to be large. If that is not enough, it needs one of the few places
-//! for long commands, and who has such a place waits for nothing any more. Who waits for room for an answer has sent off
-//! all others, but for those that cannot be told yet; should many wait for each other, some are cut off.
+//! A command waits for a reservation once, when it turns out to be large. If it outgrows that, it needs one of the few
+//! permits for long commands, whose holders never wait again. A client waiting for reply memory has sent all its other
+//! replies, except those not yet sendable; if many wait on each other, some are disconnected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -29,29 +29,29 @@ use super::parser::COMMAND_BYTES_MAX;
 use crate::memory::COMMANDS_BYTES_MAX;
 use crate::memory::{Memory, PERMIT_BYTES};
 
-/// Bytes that are not counted: of a command that is under way, and of answers.
+/// Bytes exempt from the budgets, for a partial command and for replies.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
-/// Bytes that a large command takes at first: how many words there are to come is known, and not how long they are.
+/// A large command's initial reservation: its argument count is known, but not the arguments' lengths.
 const COMMAND_BYTES_FIRST: usize = 256 << 10;
-/// Most commands that need more than they took, of [`COMMAND_BYTES_MAX`] each.
+/// Most commands that outgrow their reservation, at [`COMMAND_BYTES_MAX`] each.
 const LONG_COMMANDS_MAX: usize = (64 << 20) / COMMAND_BYTES_MAX;
-/// Most bytes of answers that clients have not taken yet.
+/// Most bytes of unsent replies.
 const ANSWERS_BYTES_MAX: usize = 128 << 20;
-/// Most bytes of them that are for one client.
+/// Most such bytes for one client.
 pub(super) const CLIENTS_ANSWERS_BYTES_MAX: usize = ANSWERS_BYTES_MAX / 2;
 
-/// Most bytes that all clients together have the node hold for them, but for what is small.
+/// Most bytes buffered for all clients together, excluding the exempt ones.
 #[cfg(test)]
 pub(super) const HELD_BYTES_MAX: usize =
     COMMANDS_BYTES_MAX + LONG_COMMANDS_MAX * COMMAND_BYTES_MAX + ANSWERS_BYTES_MAX;
 
-/// How long nobody is cut off, however many wait, and how often those look for somebody.
+/// Grace period before a holder is disconnected, and how often waiters look for one.
 const HOLD_MIN: Duration = Duration::from_secs(1);
 
-/// How many are cut off at once at least.
+/// The smallest batch of clients to disconnect.
 const CUT_MIN: usize = 8;
 
-/// The room that there is.
+/// A port's memory budgets.
 #[derive(Debug)]
 pub(super) struct Capacity {
     commands: Arc<Semaphore>,
@@ -61,7 +61,7 @@ pub(super) struct Capacity {
     waiting: AtomicUsize,
 }
 
-/// What a connection holds of it. Dropping it gives it back, and forgets the client.
+/// A connection's reservations. Dropping it releases them and unregisters the client.
 #[derive(Debug)]
 pub(super) struct Held {
     capacity: Arc<Capacity>,
@@ -96,7 +96,7 @@ impl Capacity {
 }
 
 impl Held {
-    /// Returns what a client holds that has just come.
+    /// Creates the empty reservations of a new client.
     pub(super) fn nothing(
         capacity: &Arc<Capacity>,
         clients: &Arc<Clients>,
@@ -112,7 +112,7 @@ impl Held {
         }
     }
 
-    /// Waits until there is room for a command under way that has grown to so many bytes.
+    /// Waits for a reservation for a partial command that has grown to `bytes`.
     pub(super) async fn receive(&mut self, bytes: usize) -> Result<(), Gone> {
         if bytes <= SMALL_BYTES || self.long_command.is_some() {
             return Ok(());
@@ -129,7 +129,7 @@ impl Held {
         Ok(())
     }
 
-    /// Gives back what a command took, once it is carried out.
+    /// Releases a command's reservation once it has run.
     pub(super) fn carried_out(&mut self) {
         if self.command.take().is_some() {
             self.long_command = None;
@@ -137,7 +137,7 @@ impl Held {
         }
     }
 
-    /// Takes room for answers of so many bytes in all, or gives back what is too much. Returns whether there is as much.
+    /// Grows or shrinks the reply reservation to `bytes` in total. Returns whether that much is available.
     pub(super) fn keep(&mut self, bytes: usize) -> bool {
         let (wanted, held) = (answer_units(bytes), self.answers_units());
         if wanted <= held {
@@ -156,7 +156,7 @@ impl Held {
         true
     }
 
-    /// Waits until there is room for answers of so many bytes in all.
+    /// Waits until `bytes` in total are reserved for replies.
     pub(super) async fn wait_to_keep(&mut self, bytes: usize) -> Result<(), Gone> {
         let wanted = answer_units(bytes.min(CLIENTS_ANSWERS_BYTES_MAX));
         if let Some(more) = wanted.checked_sub(self.answers_units()).filter(|more| 0 < *more) {
@@ -198,12 +198,12 @@ impl Held {
         waited
     }
 
-    /// Until the next [`Held::note`] its command waits for the cluster: it is not the client that is slow.
+    /// Until the next [`Held::note`] its command is waiting for the cluster, so the client is not the slow side.
     pub(super) fn excuse(&self) {
         self.clients.holds(&self.client, 0 < self.answers_units());
     }
 
-    /// Notes whether others would have more if this client went.
+    /// Records whether this client holds memory that others could use.
     pub(super) fn note(&self) {
         let holds = self.command.is_some() || 0 < self.answers_units();
         self.clients.holds(&self.client, holds);
@@ -255,9 +255,9 @@ mod tests {
         let mut clients: Vec<_> = (0..1_000).map(|_| port.enter()).collect();
         let kept = clients.iter_mut().map(|it| usize::from(it.keep(MIB))).sum::<usize>();
         assert_eq!(kept, ANSWERS_BYTES_MAX / MIB);
-        // Small ones need no room.
+        // Small replies need no reservation.
         assert!(clients.iter_mut().skip(kept).all(|it| it.keep(SMALL_BYTES)));
-        // Who takes his makes room for others, in part or at all.
+        // A client that reads some or all of its replies frees memory for others.
         assert!(!clients[kept].keep(MIB / 2));
         assert!(clients[0].keep(MIB / 2) && clients[kept].keep(MIB / 2));
         clients.truncate(1);
@@ -307,11 +307,11 @@ mod tests {
         for client in &mut clients[..last] {
             assert_eq!(client.receive(MIB).now_or_never(), Some(Ok(())));
         }
-        // A task may do so much at once.
+        // Stay within the task's cooperative budget.
         tokio::task::yield_now().await;
         assert_eq!(clients[last].receive(SMALL_BYTES).now_or_never(), Some(Ok(())));
         assert_eq!(clients[last].receive(MIB).now_or_never(), None);
-        // All get longer than was known: some may go on, and then the others.
+        // All outgrow their reservations: some proceed, then the rest.
         for client in &mut clients[..LONG_COMMANDS_MAX] {
             assert_eq!(client.receive(MIB).now_or_never(), Some(Ok(())));
             assert_eq!(client.receive(2 * MIB).now_or_never(), Some(Ok(())));

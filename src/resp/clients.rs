@@ -1,4 +1,4 @@
-//! Who is connected, as `CLIENT LIST` shows it, and how a connection is told to end.
+//! The registry of connected clients, as in `CLIENT LIST`, and how to close their connections.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -17,21 +17,21 @@ use tokio::time::Instant;
 use super::about::SYNTAX_ERROR;
 use crate::access::DEFAULT_USER;
 
-/// Time between two looks at who is slow.
+/// Interval between scans for slow clients.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What [`Client`] stores in place of a time: now it is not so.
+/// Stored by [`Client`] in place of a time: not set.
 const NOT: u64 = u64::MAX;
 
-/// The client has gone, or its connection is to end.
+/// The client disconnected, or its connection must close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client has gone")]
 pub(super) struct Gone;
 
-/// Says whether a command about clients means one.
+/// A filter that selects clients.
 type IsMeant = Box<dyn Fn(&Client) -> bool>;
 
-/// Everybody who is connected to a port.
+/// All clients connected to a port.
 #[derive(Debug)]
 pub(super) struct Clients {
     /// Times are counted from here, in milliseconds.
@@ -39,20 +39,20 @@ pub(super) struct Clients {
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
     last: AtomicU64,
     refused: AtomicU64,
-    /// When somebody last looked for slow ones.
+    /// The time of the last scan for slow clients.
     looked: AtomicU64,
 }
 
 /// A client.
 #[derive(Debug)]
 pub(super) struct Client {
-    /// Its number, which no other has.
+    /// Its unique id.
     pub(super) number: u64,
     address: SocketAddr,
     local: SocketAddr,
     came: u64,
     asked: AtomicU64,
-    /// Since when it has been holding what others could use.
+    /// Since when it has held memory that others could use.
     holds_since: AtomicU64,
     named: Mutex<Named>,
     must_leave: AtomicBool,
@@ -60,11 +60,11 @@ pub(super) struct Client {
     told: Notify,
 }
 
-/// What a client says of itself, and what it said last.
+/// A client's self-reported details and last command.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Named {
     pub(super) name: Bytes,
-    /// As whom it has logged in, if it has.
+    /// The authenticated user, if any.
     pub(super) user: Option<String>,
     pub(super) library: Bytes,
     pub(super) library_version: Bytes,
@@ -75,7 +75,7 @@ pub(super) struct Named {
     pub(super) wait: Wait,
 }
 
-/// Whether a client waits for something to take.
+/// Whether a client is in a blocking command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Wait {
     /// No.
@@ -83,7 +83,7 @@ pub(super) enum Wait {
     Not,
     /// Yes.
     Waits,
-    /// Somebody has put an end to it: that is the answer.
+    /// It was unblocked, with this reply.
     Ended(Output),
 }
 
@@ -100,7 +100,7 @@ impl Default for Clients {
 }
 
 impl Clients {
-    /// Takes a client in.
+    /// Registers a client.
     pub(super) fn enter(&self, address: SocketAddr, local: SocketAddr) -> Arc<Client> {
         let now = self.now();
         let client = Arc::new(Client {
@@ -119,7 +119,7 @@ impl Clients {
         client
     }
 
-    /// Forgets a client.
+    /// Unregisters a client.
     pub(super) fn leave(&self, client: &Client) {
         self.connected().remove(&client.number);
     }
@@ -134,17 +134,17 @@ impl Clients {
         self.last.load(Relaxed)
     }
 
-    /// Notes that one found no place.
+    /// Counts a rejected connection.
     pub(super) fn refuse(&self) {
         self.refused.fetch_add(1, Relaxed);
     }
 
-    /// Returns how many found none.
+    /// Returns how many were rejected.
     pub(super) fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
     }
 
-    /// Has all of them leave once they have what they asked for.
+    /// Closes each connection once its pending replies are sent.
     pub(super) fn dismiss(&self) {
         for client in self.connected().values() {
             client.must_leave.store(true, Relaxed);
@@ -152,12 +152,12 @@ impl Clients {
         }
     }
 
-    /// Notes that a client has asked for something.
+    /// Records a client's request.
     pub(super) fn asks(&self, client: &Client) {
         client.asked.store(self.now(), Relaxed);
     }
 
-    /// Notes that a client holds what others could use, or does not.
+    /// Records whether a client holds memory that others could use.
     pub(super) fn holds(&self, client: &Client, holds: bool) {
         if !holds {
             client.holds_since.store(NOT, Relaxed);
@@ -166,11 +166,11 @@ impl Clients {
         }
     }
 
-    /// Cuts off up to `count` of those who have been holding something for longest, and at least for so long.
+    /// Disconnects up to `count` clients that have held memory longest, and for `at_least`.
     pub(super) fn cut_slowest(&self, count: usize, at_least: Duration) {
         let now = self.now();
         let Some(latest) = now.checked_sub(millis(at_least)) else { return };
-        // Thousands may wait, and it takes a look at everybody.
+        // Rate-limited: thousands may be waiting, and each scan visits every client.
         if now < self.looked.load(Relaxed) + millis(LOOK_INTERVAL) {
             return;
         }
@@ -295,22 +295,22 @@ impl Clients {
 }
 
 impl Client {
-    /// Returns what it says of itself.
+    /// Returns its self-reported details.
     pub(super) fn named(&self) -> MutexGuard<'_, Named> {
         self.named.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns where it comes from.
+    /// Returns its remote address.
     pub(super) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Returns what Redis calls its kind.
+    /// Returns its Redis client type.
     fn kind(&self) -> &'static str {
         if self.named().subscriptions == [0; 3] { "normal" } else { "pubsub" }
     }
 
-    /// Ends its connection, whatever it waits for.
+    /// Closes its connection, even if it is waiting.
     pub(super) fn cut(&self) {
         self.is_cut.store(true, Relaxed);
         self.told.notify_one();
@@ -320,31 +320,31 @@ impl Client {
         self.is_cut.load(Relaxed)
     }
 
-    /// Whether its connection must end once it has its answer.
+    /// Whether its connection must close after the reply.
     pub(super) fn is_dismissed(&self) -> bool {
         self.must_leave.load(Relaxed)
     }
 
-    /// Waits until its connection must end, though it asks for nothing.
+    /// Waits until its connection must close while idle.
     pub(super) async fn must_leave(&self) {
         while !self.is_cut() && !self.is_dismissed() {
             self.told.notified().await;
         }
     }
 
-    /// Waits until its connection must end in the midst of something.
+    /// Waits until its connection must close mid-request.
     pub(super) async fn cut_off(&self) {
         while !self.is_cut() {
             self.told.notified().await;
         }
     }
 
-    /// Notes that it waits for something to take.
+    /// Marks it as blocked.
     pub(super) fn begin_wait(&self) {
         self.named().wait = Wait::Waits;
     }
 
-    /// Notes that it no longer does. Returns the answer, if somebody has put an end to the wait.
+    /// Marks it as no longer blocked. Returns the reply, if another client unblocked it.
     pub(super) fn leave_wait(&self) -> Option<Output> {
         match std::mem::replace(&mut self.named().wait, Wait::Not) {
             Wait::Ended(answer) => Some(answer),
@@ -352,7 +352,7 @@ impl Client {
         }
     }
 
-    /// Waits until somebody puts an end to its wait, and returns the answer. Fails if its connection must end.
+    /// Waits until it is unblocked, and returns the reply. Fails if its connection must close.
     pub(super) async fn wait_ended(&self) -> Result<Output, Gone> {
         loop {
             if self.is_cut() || self.is_dismissed() {
@@ -365,7 +365,7 @@ impl Client {
         }
     }
 
-    /// Puts an end to its wait, if it waits.
+    /// Unblocks it, if it is blocked.
     fn end_wait(&self, answer: Output) -> bool {
         let mut named = self.named();
         let waits = named.wait == Wait::Waits;

@@ -1,5 +1,5 @@
-//! Clients that route themselves: they learn which node leads which slots, and are told where a key has
-//! moved when they ask another.
+//! Redis Cluster clients: they learn which node leads which slots, and are redirected when they ask the
+//! wrong node.
 
 use std::fmt::Write;
 
@@ -15,8 +15,7 @@ use super::keys;
 use super::port::Port;
 use super::reply::{count, map, text};
 
-/// From a node's port for HTTP to the one for clients that route themselves: as far on all nodes as on this
-/// one.
+/// The offset from a node's HTTP port to its port for cluster clients: the same on all nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cluster {
     distance: i32,
@@ -27,7 +26,7 @@ impl Cluster {
         Self { distance: i32::from(cluster_port) - i32::from(http_port) }
     }
 
-    /// Returns where these clients reach the node that others reach at `http`.
+    /// Returns the address for cluster clients of the node with this `http` address.
     pub(super) fn address(self, http: &str) -> Option<(String, u16)> {
         let (_, place) = http.split_once("://")?;
         let (host, port) = place.trim_end_matches('/').rsplit_once(':')?;
@@ -85,7 +84,7 @@ pub(super) async fn answer(
     })
 }
 
-/// Returns up to `count` keys of a slot that is led here. It looks at all keys.
+/// Returns up to `count` keys of a slot that is led here. Scans all keys.
 async fn keys_in(node: &Node, slot: &[u8], count: usize) -> Result<Output, Failure> {
     let slot = str::from_utf8(slot).ok().and_then(|it| it.parse().ok()).and_then(Slot::new);
     let slot = slot.ok_or("ERR Invalid slot")?;
@@ -123,8 +122,8 @@ impl Places<'_> {
         Some(Place { id: self.id(node), host, port })
     }
 
-    /// Returns the node that leads a shard, or should. Its replicas are not named: each node leads some
-    /// shards, and clients take a node for a leader or for a replica, not for both.
+    /// Returns the node that leads a shard, or should. Its replicas are not listed: each node leads some
+    /// shards, and clients treat a node as either a leader or a replica, never both.
     fn leader(&self, shard: &ShardRoute) -> Option<NodeId> {
         shard.leader.or_else(|| shard.replicas.first().copied())
     }

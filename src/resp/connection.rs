@@ -1,9 +1,9 @@
-//! One connection, from its first command to the end.
+//! A connection's read, execute and write loop.
 //!
 //! ```text
-//!   read --> parser --> session: commands that came together --> answers --> sent, in pieces --> read
+//!   read --> parser --> session: one pipeline of commands -------> replies --> sent, in pieces --> read
 //!    |                                                                          |
-//!    who is silent holds no memory                       who takes none is given up
+//!    an idle client has no buffer                        a client that stops reading is dropped
 //! ```
 
 use std::cell::RefCell;
@@ -26,21 +26,21 @@ use super::port::Port;
 use super::reply::Answers;
 use super::session::Session;
 
-/// How long a client may leave its answers unread.
+/// How long a client may leave its replies unread.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most bytes that are read at once, unless a word is known to be longer.
+/// Most bytes per read, unless an argument is known to be longer.
 const READ_BYTES: usize = 64 << 10;
-/// How long a client is heard out after its last answer: a socket that closes with unread bytes takes the answer back.
+/// Timeout per read while draining input at the end: closing a socket with unread bytes can lose the last reply.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How many times.
+/// Most such reads.
 const HEARD_OUT_MAX: u32 = 100;
 
 thread_local! {
-    /// Where connections read to: one that nothing comes from needs no memory of its own.
+    /// The shared read buffer, so that an idle connection needs none of its own.
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
 }
 
-/// The way to a client and back.
+/// A client's socket and buffers.
 #[derive(Debug)]
 pub(super) struct Wire<S> {
     stream: S,
@@ -48,11 +48,11 @@ pub(super) struct Wire<S> {
     input: BytesMut,
     pub(super) answers: Answers,
     pub(super) held: Held,
-    /// Whether nothing more is read: the node stops, and the client has its answers.
+    /// Whether reading has ended: the node is stopping, and all replies are sent.
     is_done: bool,
 }
 
-/// Commands that came together, and what makes the rest unreadable.
+/// Pipelined commands, and the protocol error that follows them, if any.
 #[derive(Debug, Default)]
 struct Heard {
     requests: Vec<Request>,
@@ -95,14 +95,14 @@ where
         }
         if session.has_quit() {
             wire.send(0).await?;
-            // With TLS that says goodbye, or the client would take the end for a broken connection.
+            // With TLS this sends close_notify; without that the client would see a broken connection.
             return timeout(SILENCE_MAX, wire.stream.shutdown()).await.or(Err(Gone))?.or(Err(Gone));
         }
         let deadline = session.login_deadline();
         if !wire.answers.is_empty() {
             before(deadline, wire.send(0)).await?;
         } else if was_silent {
-            // Only then: more may have come than is carried out at once.
+            // Only now: the input may hold more commands than one batch.
             let told = session.tell(wire);
             wire.held.receive(parser.holds()).await?;
             before(deadline, wire.read(parser.lacks(), session.told(told))).await?;
@@ -110,7 +110,7 @@ where
     }
 }
 
-/// Takes a step, unless the time to log in is over first.
+/// Runs a step, unless the login deadline passes first.
 async fn before(
     deadline: Option<Instant>,
     step: impl Future<Output = Result<(), Gone>>,
@@ -122,7 +122,7 @@ async fn before(
     }
 }
 
-/// Takes the commands that have come. A stranger's are taken one by one: the first may show who it is.
+/// Parses buffered commands; one at a time before login, since the first may authenticate the client.
 fn hear(parser: &mut Parser, input: &mut BytesMut, session: &Session) -> Heard {
     let mut heard = Heard::default();
     let is_stranger = session.is_stranger();
@@ -141,14 +141,14 @@ fn hear(parser: &mut Parser, input: &mut BytesMut, session: &Session) -> Heard {
 }
 
 impl<S: AsyncRead + Unpin> Wire<S> {
-    /// Waits for more, or until there is something to tell. Fails once there will be no more.
+    /// Waits for more input, or for a message to push. Fails at the end of input.
     async fn read(&mut self, lacking: usize, told: impl Future<Output = ()>) -> Result<(), Gone> {
         if self.is_done {
             return Err(Gone);
         }
         let Self { stream, input, client, .. } = self;
         if input.is_empty() {
-            // Who is silent needs no memory for it.
+            // An idle connection needs no input buffer.
             *input = BytesMut::new();
         }
         let read = async {
@@ -168,8 +168,8 @@ impl<S: AsyncRead + Unpin> Wire<S> {
 }
 
 impl<S: AsyncRead + Unpin> Wire<S> {
-    /// Listens while the client waits for an answer, and returns once it has gone. What it sends meanwhile is kept for
-    /// later: no more than is small, so that nothing is heard of the end of one that sends on.
+    /// Returns when a client that is waiting for a reply disconnects. Input is buffered meanwhile, up to the
+    /// small-buffer limit; if a client sends more than that, its disconnect goes unnoticed.
     pub(super) async fn gone(&mut self) -> Gone {
         let Self { stream, input, .. } = self;
         while input.len() < SMALL_BYTES {
@@ -181,7 +181,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     }
 }
 
-/// Reads, and has `take` do something with it. Returns how many bytes there were.
+/// Reads into the shared buffer and passes the bytes to `take`. Returns their count.
 async fn by_scratch(
     stream: &mut (impl AsyncRead + Unpin),
     mut take: impl FnMut(&[u8]),
@@ -198,8 +198,8 @@ async fn by_scratch(
 }
 
 impl<S: AsyncWrite + Unpin> Wire<S> {
-    /// Sends all answers, and keeps room for so many bytes of others. Fails if the client takes none for a while, or is
-    /// cut off.
+    /// Sends all replies, keeping `kept` bytes reserved for later ones. Fails if the client stops reading for too long,
+    /// or is disconnected.
     pub(super) async fn send(&mut self, kept: usize) -> Result<(), Gone> {
         while !self.answers.is_empty() {
             let sent = timeout(WRITE_TIMEOUT, self.answers.send(&mut self.stream));
@@ -216,10 +216,10 @@ impl<S: AsyncWrite + Unpin> Wire<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
-    /// Says that there is no more to say, and listens until the client is silent.
+    /// Shuts down the write side, and drains input until the client goes quiet.
     async fn hear_out(&mut self) {
         let mut left = HEARD_OUT_MAX;
-        // One that has gone is silent, too.
+        // If it has disconnected, there is nothing to drain.
         if self.stream.shutdown().await.is_err() {
             return;
         }

@@ -1,4 +1,4 @@
-//! The commands that a connection answers itself, as `COMMAND` and the manual have them.
+//! The commands that a connection handles itself, as listed by `COMMAND` and the manual.
 
 use steadfast_raft::data::Keys;
 use steadfast_raft::data::access::{Need, Permission};
@@ -8,7 +8,7 @@ use steadfast_raft::data::access::{Need, Permission};
 pub(super) struct ConnectionCommand {
     /// Its name, in capitals.
     pub(super) name: &'static str,
-    /// The words behind it.
+    /// Its argument syntax.
     pub(super) words: &'static str,
     /// What it does, in a sentence.
     pub(super) summary: &'static str,
@@ -40,23 +40,23 @@ impl Access {
 }
 
 impl ConnectionCommand {
-    /// Finds one by its name, in whatever case.
+    /// Finds one by name, ignoring case.
     pub(super) fn named(name: &[u8]) -> Option<&'static Self> {
         CONNECTION_COMMANDS.iter().find(|own| name.eq_ignore_ascii_case(own.name.as_bytes()))
     }
 
-    /// Returns the words that may come first behind its name.
+    /// Returns its subcommands.
     pub(super) fn subcommands(&self) -> impl Iterator<Item = &'static str> {
         self.words.trim_start_matches('[').split(' ').next().unwrap_or_default().split('|')
     }
 
-    /// Whether it has subcommands that differ in who may run them, and this is none of them.
+    /// Whether its permissions differ by subcommand, and `word` is not one of them.
     pub(super) fn lacks_subcommand(&self, word: &[u8]) -> bool {
         self.access.only.is_some()
             && !self.subcommands().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
     }
 
-    /// Returns what it asks of its caller with this first word; with an empty one, what it asks at least.
+    /// Returns the permission needed with this first argument; if that is empty, the minimum one.
     pub(super) fn permission(&self, first: &[u8]) -> Permission {
         let is_listed =
             |only: &str| only.split(' ').any(|it| first.eq_ignore_ascii_case(it.as_bytes()));
@@ -65,7 +65,7 @@ impl ConnectionCommand {
         Permission::new(self.name, group, need)
     }
 
-    /// Returns which words are keys to clients that route themselves: shard channels are, too.
+    /// Returns which arguments cluster clients route by: keys and shard channels.
     pub(super) fn keys(&self) -> Keys {
         match self.name {
             "SPUBLISH" => Keys::FIRST,
@@ -247,7 +247,7 @@ pub(super) const CONNECTION_COMMANDS: &[ConnectionCommand] = &[
 mod tests {
     use super::*;
 
-    /// What users read of these commands comes from here.
+    /// The manual's list is generated from here.
     #[test]
     fn the_manual_lists_what_connections_answer() {
         assert!(CONNECTION_COMMANDS.is_sorted_by_key(|own| own.name));

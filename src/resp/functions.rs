@@ -40,7 +40,7 @@ pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
                 map([("libraries_count", count(all.len())), ("functions_count", count(functions))]);
             Ok(map([("running_script", Output::Nil), ("engines", map([("LUA", lua)]))]))
         }
-        // Each ends by itself, soon.
+        // Scripts have a short time limit.
         (b"KILL", []) => Err("NOTBUSY No scripts in execution right now.".into()),
         (b"DUMP" | b"RESTORE", _) => {
             Err("ERR libraries are copied by FUNCTION LIST WITHCODE and FUNCTION LOAD".into())

@@ -16,7 +16,7 @@ use super::reply::text;
 /// Writes a section: lines of names and values.
 type Section = fn(&Port, &mut Lines);
 
-/// The sections that there are, and whether they are shown to who names none.
+/// All sections, and whether each is shown by default.
 const SECTIONS: &[(&str, bool, Section)] = &[
     ("Server", true, server),
     ("Clients", true, clients),
@@ -42,7 +42,7 @@ impl Lines {
         write!(self.0, "{name}:{value}\r\n").expect("a text takes all");
     }
 
-    /// Adds a number of bytes, and the same for people.
+    /// Adds a byte count and its human-readable form.
     fn add_bytes(&mut self, name: &str, bytes: u64) {
         self.add(name, bytes);
         let units = [('G', 30), ('M', 20), ('K', 10)];

@@ -1,4 +1,4 @@
-//! Commands about all keys: each shard answers for its own.
+//! Commands over the whole keyspace, run on each shard.
 
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
@@ -17,7 +17,7 @@ use super::reply::{count, failure, text};
 const KEYS_MAX: usize = 100_000;
 const KEYS_BYTES_MAX: usize = 16 << 20;
 
-/// Keys that a search found, and where it goes on.
+/// The keys that a search found, and where it resumes.
 #[derive(Debug)]
 pub(super) struct Found {
     /// Those that match.
@@ -26,7 +26,7 @@ pub(super) struct Found {
     pub(super) upto: Option<Bytes>,
 }
 
-/// Lists keys behind `after` that match a pattern, and hold something of a type.
+/// Lists keys after `after` that match a pattern and a type.
 pub(super) async fn search(
     node: &Node,
     after: &[u8],
@@ -34,7 +34,7 @@ pub(super) async fn search(
     of: Option<&[u8]>,
     count: u32,
 ) -> Result<Found, Output> {
-    // What a pattern begins with bounds the search.
+    // The pattern's literal prefix bounds the search.
     let pattern = pattern.unwrap_or(b"*");
     let prefix = literal_prefix(pattern);
     let from = if after.is_empty() { Vec::new() } else { [after, b"\0"].concat() };
@@ -125,7 +125,7 @@ pub(super) async fn matching(node: &Node, pattern: &[u8]) -> Result<Output, Fail
     }
 }
 
-/// Carries out a command that is for all keys.
+/// Runs a command over all keys.
 pub(super) async fn of_all(port: &Port, name: &str) -> Output {
     let (node, now) = (&port.node, Instant::now());
     let read_by = now + limits::READ_TIMEOUT_DEFAULT;
@@ -135,7 +135,7 @@ pub(super) async fn of_all(port: &Port, name: &str) -> Output {
             node.any_key(read_by).await.map(|key| key.map_or(Output::Nil, Output::Bytes))
         }
         _flush => {
-            // Whatever stops it, some may be deleted by then.
+            // After any error, some keys may already be deleted.
             let why = match node.delete_prefix(&Bytes::new(), now + limits::TIMEOUT_MAX).await {
                 Ok(done) if done.complete => return Output::Done,
                 Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),

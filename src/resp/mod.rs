@@ -1,25 +1,25 @@
-//! Clients that speak the Redis protocol. The same keys, values and times to live as over HTTP.
+//! The Redis protocol (RESP) server. It serves the same keys, values and TTLs as HTTP.
 //!
 //! ```text
-//!   connection   bytes -> commands -> answers -> bytes       one task a client
-//!     parser       bytes -> words
-//!     session      what a connection remembers, and what it answers by itself: HELLO, MULTI, CLIENT
-//!     pipeline     words -> operations of `steadfast_raft::data`, those of a shard together -> answers
-//!     pop          BLPOP and its like: pops that wait
-//!     reply        answers -> bytes
-//!     subscriptions  what the client listens to, and the messages that come
-//!   port         what connections have in common
-//!     clients      who is connected
-//!     lines        who waits for something to take, in the order in which they came
-//!     room         memory for what is large
-//!     stats        how often, how long: SLOWLOG, LATENCY
-//!   own          the commands that are no operations on data
+//!   connection   bytes -> commands -> replies -> bytes       one task per client
+//!     parser       bytes -> arguments
+//!     session      connection state, and the commands handled there: HELLO, MULTI, CLIENT
+//!     pipeline     arguments -> operations of `steadfast_raft::data`, batched by shard -> replies
+//!     pop          blocking pops: BLPOP and similar
+//!     reply        replies -> bytes
+//!     subscriptions  the client's subscriptions and their messages
+//!   port         state shared by connections
+//!     clients      connected clients
+//!     wait_queues  blocked clients, in arrival order
+//!     capacity     memory budgets for large requests and replies
+//!     stats        call counts and latencies: SLOWLOG, LATENCY
+//!   connection_commands  the commands that are not data operations
 //!     about        COMMAND, CONFIG
-//!     acl          ACL; permissions has what each command asks of its caller
+//!     acl          ACL; permissions has what each command requires
 //!     functions    FUNCTION
 //!     info         INFO
 //!     keys         SCAN, KEYS, FLUSHALL
-//!     cluster      where clients that route themselves find each slot
+//!     cluster      the slot map for cluster clients
 //! ```
 
 use std::io::Write;
@@ -63,13 +63,13 @@ mod stats;
 mod subscriptions;
 mod wait_queues;
 
-/// Most connections, where the system lets this process have as many files. Those beyond are told so.
+/// Most connections, if the file descriptor limit allows. Further ones get an error.
 const CONNECTIONS_MAX: u32 = 10_000;
-/// What they are told.
+/// That error.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
-/// What those are told who speak no TLS where they must.
+/// The error for plaintext clients when TLS is required.
 const NOT_WITHOUT_TLS: &[u8] = b"-ERR this node speaks TLS alone: connect with it, as `redis-cli --tls --cacert FILE` does\r\n";
-/// How long to wait when the system has no more files to give.
+/// Pause before accepting again when out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The running server.
@@ -81,12 +81,12 @@ pub(crate) struct Server {
     stopping: watch::Sender<bool>,
 }
 
-/// What sets a port apart.
+/// A port's settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PortSettings<'a> {
-    /// Where the other nodes are, if its clients route themselves.
+    /// How to find the other nodes, if it serves cluster clients.
     pub(crate) cluster: Option<Cluster>,
-    /// How many files it may have open, if that is bounded.
+    /// Its file descriptor limit, if any.
     pub(crate) files: Option<u64>,
     pub(crate) memory: &'a Memory,
 }
@@ -109,16 +109,16 @@ impl Server {
         Self { accepting: spawn(accepting), port, connections, stopping }
     }
 
-    /// Waits until nobody is accepted any more. Whoever relies on it must not go on then.
+    /// Waits until the accept loop dies. The caller must then stop.
     pub(crate) async fn failed(&mut self) {
-        // Only a panic ends it before it is told to.
+        // Only a panic ends it before shutdown.
         drop((&mut self.accepting).await);
     }
 
-    /// Accepts no more, answers what has come, and closes all connections by the deadline.
+    /// Stops accepting, replies to received commands, and closes all connections by the deadline.
     pub(crate) async fn shutdown(self, deadline: Instant) {
         self.stopping.send_replace(true);
-        // It ends because it is told to; a panic in it was printed.
+        // It ends on the shutdown signal; any panic was already printed.
         drop(self.accepting.await);
         self.port.clients.dismiss();
         let all = self.connections.acquire_many(self.port.clients_max);
@@ -128,7 +128,7 @@ impl Server {
     }
 }
 
-/// Where connections come from, and what they are for.
+/// The accept loop's state.
 struct Next {
     listener: TcpListener,
     tls: Option<Tls>,
@@ -146,7 +146,7 @@ async fn accept(next: Next, connections: Arc<Semaphore>, mut stopping: watch::Re
             Ok((stream, _)) => {
                 let Ok(place) = Arc::clone(&connections).try_acquire_owned() else {
                     port.clients.refuse();
-                    // It fits into the buffer of a new connection, or nobody listens.
+                    // It fits in a new socket's buffer; an error means the client is gone.
                     drop(stream.into_std().and_then(|mut stream| stream.write(TOO_MANY)));
                     continue;
                 };
@@ -162,7 +162,7 @@ async fn accept(next: Next, connections: Arc<Semaphore>, mut stopping: watch::Re
     }
 }
 
-/// Serves a connection, which has this place until it closes.
+/// Serves a connection, which holds its permit until it closes.
 fn serve(
     stream: TcpStream,
     tls: Option<Tls>,
@@ -186,7 +186,7 @@ fn serve(
     })
 }
 
-/// Shakes hands, if this node speaks TLS, and turns those away who do not.
+/// Performs the TLS handshake if TLS is on, and rejects plaintext clients.
 async fn open(stream: TcpStream, tls: Option<Tls>, client: &Client) -> std::io::Result<Stream> {
     let mut stream = tokio::select! {
         opened = tls::accept(tls.as_ref(), stream) => opened?,
@@ -194,7 +194,7 @@ async fn open(stream: TcpStream, tls: Option<Tls>, client: &Client) -> std::io::
         () = client.must_leave() => return Err(std::io::ErrorKind::TimedOut.into()),
     };
     if stream.is_plain() && tls.is_some_and(|tls| !tls.takes_plain()) {
-        // A socket that closes with unread bytes takes back what it has said.
+        // Closing a socket with unread bytes resets it, which can lose the reply.
         let _bytes = stream.read(&mut [0; 1 << 10]).await?;
         stream.write_all(NOT_WITHOUT_TLS).await?;
         stream.shutdown().await?;

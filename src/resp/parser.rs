@@ -1,12 +1,12 @@
-//! Requests of the Redis protocol: lists of words, however the stream is cut.
+//! An incremental parser for RESP requests, which may be split across reads anywhere.
 //!
 //! ```text
 //!   *3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n      what clients send
-//!   SET k "a b"\r\n                            what people type
+//!   SET k "a b"\r\n                            inline command
 //! ```
 //!
-//! Words are slices of what was read. A command that takes too much memory is thrown away as it comes, so that
-//! the one after it can still be read. What is wrong, and what is allowed to strangers, is as in Redis.
+//! Arguments are slices of the read buffer. An oversized command is discarded as it arrives, so that the next one can
+//! still be parsed. Errors, and the limits for unauthenticated clients, match Redis.
 
 use std::mem::size_of;
 
@@ -14,22 +14,22 @@ use bytes::{Buf, Bytes, BytesMut};
 use steadfast_raft::data::args::integer;
 use steadfast_raft::limits;
 
-/// Longest line: a length, or a command that is typed.
+/// Longest line: a length header or an inline command.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// Longest word that is thrown away; a connection that announces a longer one is closed.
+/// Longest argument that is discarded; announcing a longer one closes the connection.
 const SKIPPED_BYTES_MAX: i64 = 512 << 20;
-/// Most memory that the words of one command take.
+/// Most memory for one command's arguments.
 pub(super) const COMMAND_BYTES_MAX: usize = 8 << 20;
-/// Most words, and longest word, of who has not shown a password yet.
+/// Most arguments, and longest argument, before authentication.
 const STRANGERS_WORDS_MAX: i64 = 10;
 const STRANGERS_WORD_BYTES_MAX: i64 = 16 << 10;
 
-/// A command: its name, and its words.
+/// A command: its name and arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
-    /// It can be carried out, or at least looked at. Never empty.
+    /// A parsed command, not yet validated. Never empty.
     Command(Vec<Bytes>),
-    /// It had too many bytes, or a word of it had, and is gone.
+    /// The command or one argument was too large, and was discarded.
     TooLarge,
 }
 
@@ -46,21 +46,21 @@ pub(super) enum ProtocolError {
 #[derive(Debug, Default)]
 pub(super) struct Parser {
     words: Vec<Bytes>,
-    /// Words that are still to come.
+    /// Arguments still to be read.
     left: usize,
-    /// Memory that the words so far take.
+    /// Memory used by the arguments so far.
     bytes: usize,
     /// Bytes to throw away next.
     skip: usize,
     too_large: bool,
-    /// Bytes that the word under way still lacks, if it is known how long it is.
+    /// Bytes missing from the current argument, if its length is known.
     lacks: usize,
-    /// Bytes of the line under way in which its end is not.
+    /// Bytes of the current line already searched for its end.
     searched: usize,
 }
 
 impl Parser {
-    /// Takes the next command off the front of `input`. `None`: more must come.
+    /// Parses the next command from the front of `input`. `None`: more input is needed.
     pub(super) fn next(
         &mut self,
         input: &mut BytesMut,
@@ -92,17 +92,17 @@ impl Parser {
         }
     }
 
-    /// Returns how many bytes the word under way still lacks, if that is known: room for them is best made at once.
+    /// Returns the bytes missing from the current argument, if known, so that they can be reserved at once.
     pub(super) fn lacks(&self) -> usize {
         self.lacks
     }
 
-    /// Returns how much memory the command under way takes with that word.
+    /// Returns the current command's memory use, including that argument.
     pub(super) fn holds(&self) -> usize {
         self.bytes + self.lacks
     }
 
-    /// Reads the line that a command begins with. An empty one is passed over.
+    /// Reads a command's first line, skipping an empty one.
     fn begin(&mut self, input: &mut BytesMut, is_stranger: bool) -> Result<bool, ProtocolError> {
         if input.first() != Some(&b'*') {
             let Some(line) = self.take_typed(input)? else { return Ok(false) };
@@ -120,7 +120,7 @@ impl Parser {
             return Err(ProtocolError::Wrong("unauthenticated multibulk length"));
         }
         input.advance(line);
-        // Fewer than none are none, too.
+        // A negative count means zero.
         self.left = usize::try_from(count).unwrap_or(0);
         self.words.reserve(self.left.min(16));
         Ok(true)
@@ -162,8 +162,8 @@ impl Parser {
         Ok(true)
     }
 
-    /// Reads the number in the first line, behind its first byte, and returns it with the length of the line. There is
-    /// none where the line is something else.
+    /// Parses the number after the first line's type byte, and returns it with the line's length. The number is `None`
+    /// if the line holds something else.
     fn length(
         &mut self,
         input: &[u8],
@@ -174,11 +174,11 @@ impl Parser {
             return Ok(None);
         }
         self.searched = 0;
-        // Whatever comes behind it ends the line.
+        // Any next byte ends the line.
         Ok(Some((input.get(1..end).and_then(integer), end + 2)))
     }
 
-    /// Takes a typed line off the front of `input`. People's terminals end theirs without `\r`.
+    /// Takes an inline command off the front of `input`. Terminals may omit the `\r`.
     fn take_typed(&mut self, input: &mut BytesMut) -> Result<Option<BytesMut>, ProtocolError> {
         let Some(end) = self.find(b'\n', input, "too big inline request")? else {
             return Ok(None);
@@ -192,7 +192,7 @@ impl Parser {
         Ok(Some(line))
     }
 
-    /// Returns where the first line ends, if it has. What was searched before is not again: a line may come byte by
+    /// Returns the end of the first line, if complete. Resumes the previous search, since a line may arrive byte by
     /// byte.
     fn find(
         &mut self,
@@ -210,8 +210,8 @@ impl Parser {
     }
 }
 
-/// Splits a typed line into words, with quotes and escapes as Redis has them. `None`: a quote is open, or ends in
-/// the midst of a word.
+/// Splits an inline command into arguments, with Redis's quoting and escapes. `None`: a quote is unclosed, or closes
+/// in the middle of an argument.
 fn typed_words(mut line: &[u8]) -> Option<Vec<Bytes>> {
     let mut words = Vec::new();
     loop {
@@ -225,7 +225,7 @@ fn typed_words(mut line: &[u8]) -> Option<Vec<Bytes>> {
     }
 }
 
-/// Reads a word, and returns what is behind it.
+/// Reads one argument, and returns the rest.
 fn typed_word<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let after = match rest {
@@ -291,10 +291,10 @@ mod tests {
 
     use super::*;
 
-    /// What a stream came to: its commands, and how it ended.
+    /// A parsed stream: its commands, and how it ended.
     type Read = (Vec<String>, Option<ProtocolError>);
 
-    /// Reads a stream that comes in these pieces, and holds the parser to what it may keep in memory.
+    /// Parses a stream that arrives in these pieces, and checks the parser's memory limit.
     fn read<'a>(pieces: impl Iterator<Item = &'a [u8]>, is_stranger: bool) -> Read {
         let (mut parser, mut input, mut requests) = (Parser::default(), BytesMut::new(), vec![]);
         for piece in pieces {
@@ -350,7 +350,7 @@ mod tests {
         check(b"get \"k\"x\r\n", &[], Some("Protocol error: unbalanced quotes in request"));
     }
 
-    /// In the words of Redis 7.
+    /// The error messages of Redis 7.
     #[test]
     fn what_is_no_request_ends_the_stream() {
         check(b"*x\r\n", &[], Some("Protocol error: invalid multibulk length"));
@@ -404,7 +404,7 @@ mod tests {
         pieces
     }
 
-    /// Whatever comes, and however it is cut, it is the same commands and the same end.
+    /// Any input parses to the same commands and error, however it is split.
     #[test]
     fn any_stream_is_the_same_however_it_is_cut() {
         let mut random = rand::rngs::StdRng::seed_from_u64(7);

@@ -1,4 +1,4 @@
-//! What each command asks of its caller, from the declarations of operations and of connections' own commands.
+//! The permission that each command requires, from the declarations of operations and connection commands.
 
 use bytes::Bytes;
 use steadfast_raft::command::access::Rights;
@@ -23,7 +23,7 @@ pub(super) fn of_subcommand(command: &str, subcommand: &str) -> Option<Need> {
         .filter(|need| matches!(need, Need::Login | Need::Admin))
 }
 
-/// Checks a command. One that nobody declares passes, to be refused as unknown.
+/// Checks a command. An undeclared one passes, to be rejected as unknown.
 pub(super) fn check(rights: &Rights, command: &[Bytes]) -> Result<(), Denied> {
     let (name, words) = (&command[0], &command[1..]);
     if let Some((number, operation)) =
@@ -41,14 +41,14 @@ pub(super) fn check(rights: &Rights, command: &[Bytes]) -> Result<(), Denied> {
         "WATCH" if !words.clone().all(|key| rights.covers(Need::Read, key)) => {
             Err(Denied::Key(own.name))
         }
-        // They show only what is the caller's.
+        // These filter their output by the caller's rights.
         "SCAN" | "KEYS" | "PUBSUB" | "SCRIPT" | "FUNCTION" => rights.check(&permission, []),
-        // If it is about keys, it is about all of them.
+        // If it concerns keys, it needs access to all of them.
         _ => rights.check(&permission, [&b""[..]]),
     }
 }
 
-/// Returns what the audit log says of a command, if it is a change by an administrator.
+/// Returns a command's audit log record, if it is an administrative change.
 pub(super) fn audited(command: &[Bytes]) -> Option<(String, String)> {
     const CHANGES: [&str; 11] = [
         "ACL SETUSER",
@@ -73,7 +73,7 @@ pub(super) fn audited(command: &[Bytes]) -> Option<(String, String)> {
     let shown = command.iter().skip(2).map(|word| match word.first() {
         Some(b'>') => ">(password)".into(),
         Some(b'<') => "<(password)".into(),
-        // Of a library, the line that has its name.
+        // For a library, log only the line with its name.
         _ => String::from_utf8_lossy(word.split(|byte| *byte == b'\n').next().unwrap_or(word)),
     });
     Some((action.to_owned(), shown.collect::<Vec<_>>().join(" ")))

@@ -1,17 +1,17 @@
-//! Commands that came together are carried out together.
+//! Pipelined commands are executed in batches.
 //!
 //! ```text
 //!   SET a 1 | GET a | SET b 2 | SET a 3       round 1: SET a, SET b       2: GET a       3: SET a
 //! ```
 //!
-//! Those of one slot take effect in the order in which they came (D17): what reads behind a write, or writes behind a
-//! read, waits for its outcome. All others leave at once, those of a shard together: its log and its readers are asked
-//! once, however many commands there are. Across slots there is no order.
+//! Commands on one slot take effect in arrival order (D17): a read after a write, or a write after a read, waits for
+//! the earlier one's outcome. All others are sent at once, batched by shard: one request to its log and one to its
+//! readers, however many commands there are. There is no order across slots.
 //!
-//! A command about keys in several slots is split: each slot answers for its keys, and the answers are put together.
-//! That is not atomic, as the manual says.
+//! A command with keys in several slots is split by slot, and the replies are merged. As the manual says, that is not
+//! atomic.
 //!
-//! Answers that find no room ([`super::capacity`]) are dropped, and what only read is asked again, one by one.
+//! Replies that exceed the budget ([`super::capacity`]) are dropped, and the reads are retried one by one.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,21 +30,21 @@ use super::clients::Client;
 use super::port::Port;
 use super::reply::{Answers, Protocol};
 
-/// Bytes of calls past which no more leave together.
+/// Bytes of calls at which a batch is full.
 const TOGETHER_BYTES_MAX: usize = 1 << 20;
 
-/// Commands that wait for their answers, in order.
+/// Commands awaiting their replies, in order.
 #[derive(Debug)]
 pub(super) struct Pipeline {
-    /// Calls that are still to be carried out, in the order of their places.
+    /// Calls not yet executed, ordered by position.
     waiting: Vec<Placed>,
-    /// What was answered, by place, until it is told.
+    /// Results by position, until they are sent.
     answers: Vec<Option<Output>>,
-    /// What is to be told.
+    /// The pending replies.
     replies: VecDeque<Reply>,
     /// The bytes of `answers`.
     bytes: usize,
-    /// Most calls that leave together: few, where there is little room for answers.
+    /// Most calls per round: few when reply memory is short.
     width: usize,
 }
 
@@ -56,35 +56,35 @@ struct Placed {
     call: Call,
 }
 
-/// What answers a command.
+/// The source of a command's reply.
 #[derive(Debug)]
 enum Reply {
-    /// The answer in this place.
+    /// The result at this position.
     Of(usize),
     /// The same, where nil is a missing array.
     Array(usize),
-    /// All of these, put together.
+    /// These results, merged.
     Joined(Joined, Range<usize>),
 }
 
-/// How the answers to the parts of a command are put together.
+/// How the results of a split command are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Joined {
-    /// They are lists, one behind the other.
+    /// Lists, concatenated.
     List,
     /// They are counts.
     Sum,
     /// They are counts of what was written.
     WrittenSum,
-    /// All is written.
+    /// Writes that must all succeed.
     Written,
 }
 
-/// There is no room for answers. Who waits until there is for so many bytes gets one of them at least.
+/// The reply budget is exhausted. Reserving this many bytes guarantees at least one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NoRoom(pub(super) usize);
 
-/// Calls that leave together: all read, or all write.
+/// A batch of calls: all reads or all writes.
 #[derive(Debug, Default)]
 struct Group {
     places: Vec<usize>,
@@ -92,7 +92,7 @@ struct Group {
     bytes: usize,
 }
 
-/// What came of one.
+/// A batch and its result.
 type Done = (Group, Result<Vec<Output>, RequestError>);
 
 impl Default for Pipeline {
@@ -107,13 +107,13 @@ impl Default for Pipeline {
     }
 }
 
-/// Who sent the commands.
+/// The client that sent the commands.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender<'a> {
     pub(super) client: &'a Client,
     /// The node, acting for its user.
     pub(super) node: &'a Node,
-    /// What its reads promise.
+    /// Its read consistency.
     pub(super) consistency: Consistency,
 }
 
@@ -125,7 +125,7 @@ impl Pipeline {
         self.wait(call);
     }
 
-    /// Adds a command that needs no carrying out.
+    /// Adds a command whose reply is already known.
     pub(super) fn answered(&mut self, output: Output) {
         self.replies.push_back(Reply::Of(self.answers.len()));
         self.answers.push(None);
@@ -146,17 +146,17 @@ impl Pipeline {
         self.answers.push(None);
     }
 
-    /// Whether nothing waits to be carried out.
+    /// Whether all calls have been executed.
     pub(super) fn is_carried_out(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// Returns how many bytes of answers it keeps.
+    /// Returns the bytes of buffered replies.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Carries out what can be now.
+    /// Executes the calls that can run now.
     pub(super) async fn round(
         &mut self,
         port: &Port,
@@ -166,7 +166,7 @@ impl Pipeline {
         let mut groups = self.next_groups(port);
         held.excuse();
         let done = if groups.len() == 1 {
-            // As it is most often.
+            // The common case.
             let group = groups.pop().expect("there is one");
             vec![group.carry_out(port, sender).await]
         } else {
@@ -176,11 +176,11 @@ impl Pipeline {
         self.settle(done, port, held)
     }
 
-    /// Takes the calls that may leave now, by their shards.
+    /// Takes the calls that can run now, grouped by shard.
     fn next_groups(&mut self, port: &Port) -> Vec<Group> {
         let waiting = std::mem::take(&mut self.waiting);
         let is_mixed = waiting.iter().any(|it| it.writes != waiting[0].writes);
-        // What the calls of a slot do that leave; nothing, where one must wait, and with it those behind it.
+        // Per slot, whether this round's calls write; `None` once one must wait, and so all after it.
         let mut slots: BTreeMap<Slot, Option<bool>> = BTreeMap::new();
         let mut groups: BTreeMap<(Option<ShardId>, Option<Slot>, bool), Group> = BTreeMap::new();
         let (mut waiting, mut taken) = (waiting.into_iter(), 0);
@@ -204,7 +204,7 @@ impl Pipeline {
                 continue;
             }
             let shard = shard_of(slot);
-            // Without a map, slots may turn out to be apart.
+            // Without a slot map, slots may be on different shards.
             let apart = Some(slot).filter(|_| shard.is_none());
             let group = groups.entry((shard, apart, writes)).or_default();
             if taken == self.width || group.is_full(&placed.call) {
@@ -218,7 +218,7 @@ impl Pipeline {
         groups.into_values().filter(|group| !group.calls.is_empty()).collect()
     }
 
-    /// Takes what came of a round.
+    /// Records a round's results.
     fn settle(&mut self, done: Vec<Done>, port: &Port, held: &mut Held) -> Result<(), NoRoom> {
         let mut found = Vec::new();
         for (group, answered) in done {
@@ -236,7 +236,7 @@ impl Pipeline {
         let bytes = self.bytes + outputs().map(Output::bytes).sum::<usize>();
         let has_room = held.keep(bytes) || found.is_empty();
         if has_room || self.width == 1 {
-            // One by one, room was waited for.
+            // At width 1, the memory was reserved first.
             self.width = self.width.saturating_mul(2);
             for (group, outputs) in found {
                 self.take(group, outputs);
@@ -258,7 +258,7 @@ impl Pipeline {
         self.answers[place] = Some(output);
     }
 
-    /// Takes the answers of calls that read. Those that have none are asked again.
+    /// Records the results of reads, and requeues those without one.
     fn take(&mut self, group: Group, outputs: Vec<Output>) {
         let (answered, count) = (outputs.len(), group.calls.len());
         for (place, output) in group.places.iter().zip(outputs) {
@@ -274,8 +274,8 @@ impl Pipeline {
         }
     }
 
-    /// Says why calls have no answer. Those behind them that are about the same slots have none either: they were
-    /// not carried out, and would wait as long for nothing.
+    /// Fails a batch's calls, and the later calls on the same slots: those were not executed, and would wait just as
+    /// long in vain.
     fn fail(&mut self, group: Group, error: &RequestError, port: &Port) {
         let mut slots = BTreeSet::new();
         for (place, call) in group.places.into_iter().zip(&group.calls) {
@@ -286,12 +286,12 @@ impl Pipeline {
         let behind: Vec<_> =
             self.waiting.extract_if(.., |placed| slots.contains(&placed.slot)).collect();
         for Placed { place, slot, .. } in behind {
-            // Whatever became of those before, these have changed nothing.
+            // Whatever the earlier calls' outcome, these changed nothing.
             self.answer(place, port.failure(error, Some(slot), false));
         }
     }
 
-    /// Gives up an answer that is being put together, where it takes all the room that a client may have.
+    /// Abandons a partly merged reply that exceeds the per-client reply budget.
     fn give_up_what_is_too_large(&mut self) {
         let Some(Reply::Joined(_, parts)) = self.replies.front() else { return };
         let parts = parts.clone();
@@ -307,7 +307,7 @@ impl Pipeline {
         self.replies[0] = Reply::Of(parts.start);
     }
 
-    /// Appends the answers to commands that are complete, in order.
+    /// Appends the replies of completed commands, in order.
     pub(super) fn tell(&mut self, to: &mut Answers, protocol: Protocol) {
         // Large values are not copied.
         to.reserve(self.bytes.min(SMALL_BYTES) + 8 * self.replies.len());
@@ -366,7 +366,7 @@ impl Group {
 }
 
 impl Joined {
-    /// Puts the answers to parts together.
+    /// Merges the parts' results.
     fn of(self, parts: Vec<Output>) -> Output {
         if let Some(failed) = self.failed(&parts) {
             return failed;
@@ -379,8 +379,8 @@ impl Joined {
         }
     }
 
-    /// Returns the answer where a part failed: for which keys, nobody could tell. Clients send again what was
-    /// certainly not applied, and that is not so where another part may have been written.
+    /// Returns the error if a part failed; it cannot say for which keys. Clients retry what was certainly not applied,
+    /// which is not the case if another part may have been written.
     fn failed(self, parts: &[Output]) -> Option<Output> {
         let why = |it: &Output| if let Output::Failed(why) = it { Some(why.clone()) } else { None };
         let failures: Vec<String> = parts.iter().filter_map(why).collect();

@@ -1,17 +1,17 @@
-//! `BLPOP`, `XREAD` and their like: pops and reads that wait until there is something to take.
+//! Blocking pops and reads: `BLPOP`, `XREAD` and similar.
 //!
 //! ```text
-//!   look --> there is something, and nobody waits for it --> pop --> answer
+//!   check --> there is an item, and no earlier waiter -----> pop --> reply
 //!    |                                                        |
-//!    | nothing                                                | somebody else was faster
-//!    +--> in line ([`super::wait_queues`]) <------------------------+
+//!    | nothing                                                | another client was faster
+//!    +--> queued ([`super::wait_queues`]) <-------------------+
 //!           |              |                    |
-//!           a turn: pop    time is up: nil      the client has gone: nothing is taken
+//!           a turn: pop    timeout: nil         the client disconnected: nothing is taken
 //! ```
 //!
-//! Waiting writes nothing to the log. A pop does, and what came of it is the answer, also that nobody knows: only what
-//! was certainly not applied is tried again. So each item is delivered once at most, and one that a client never saw was
-//! taken just before it went away, or it was told `UNKNOWN`.
+//! Waiting writes nothing to the log. A pop does, and its outcome is the reply, even if unknown: only a pop that was
+//! certainly not applied is retried. So each item is delivered at most once; if a client never saw one, it was popped
+//! just before the client disconnected, or the client got `UNKNOWN`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +33,10 @@ use super::port::Port;
 use super::session::Session;
 use super::wait_queues::Place;
 
-/// Pause after a pop that was refused, before it is tried again.
+/// Pause before a rejected pop is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A pop that waits.
+/// A blocking pop.
 struct Pop {
     port: Arc<Port>,
     /// Acts for the client, whose rights may change while it waits.
@@ -44,9 +44,9 @@ struct Pop {
     client: Arc<Client>,
     call: Call,
     wait: Wait,
-    /// Whether there was nothing at some moment since it came: nil is a true answer then.
+    /// Whether the keys were seen empty since it arrived, which makes nil a correct reply.
     saw_nothing: bool,
-    /// How long it took, but for the waiting.
+    /// Its execution time, excluding the wait.
     took: Duration,
 }
 
@@ -54,13 +54,13 @@ struct Pop {
 enum Event {
     /// This key has something.
     Turn(Bytes),
-    /// Somebody put an end to it, with this answer.
+    /// It was unblocked, with this reply.
     Ended(Output),
     /// Time is up.
     TimeUp,
 }
 
-/// Carries out a call whose client waits, and returns the answer.
+/// Executes a blocking call and returns its reply.
 pub(super) async fn pop<S>(
     call: &Call,
     wait: Wait,
@@ -74,7 +74,7 @@ where
         let most = limits::BATCH_CALLS_MAX;
         return Ok(Output::Failed(format!("ERR a client waits for {most} keys at most")));
     }
-    // Slices would hold on to all that came with them.
+    // Slices would pin the whole read buffer.
     let words = call.words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
     let call = Call { operation: call.operation, words };
     let (port, client) = (Arc::clone(&session.port), Arc::clone(&session.client));
@@ -91,7 +91,7 @@ where
 }
 
 impl Pop {
-    /// Finds out behind which entries a client waits that asks for new ones.
+    /// Resolves the ids after which a client waits for new stream entries.
     async fn settle_ends(&mut self) -> Result<(), RequestError> {
         let (places, mut calls): (Vec<_>, Vec<_>) = self.call.open_ends().into_iter().unzip();
         if calls.is_empty() {
@@ -127,7 +127,7 @@ impl Pop {
             Ok(Some(answer)) => return Ok(answer),
             Err(error) => return Ok(self.failure(&error)),
         }
-        // Whoever waits has the answers to all that came before.
+        // Flush earlier replies before blocking.
         wire.send(0).await?;
         let place = match Place::new(&self.port, &self.wait) {
             Ok(place) => place,
@@ -139,7 +139,7 @@ impl Pop {
                 Event::Ended(answer) => return Ok(answer),
                 Event::TimeUp if self.saw_nothing => return Ok(Output::Nil),
                 Event::TimeUp => {
-                    // Others came first all the time, or nobody could say.
+                    // Other clients always came first, or the checks failed.
                     let last = self.take(self.call.clone()).await;
                     let last = last.unwrap_or_else(|error| Some(self.failure(&error)));
                     return Ok(last.unwrap_or(Output::Nil));
@@ -155,9 +155,9 @@ impl Pop {
         }
     }
 
-    /// Pops if there is something, and nobody waits for it.
+    /// Pops if there is an item and no earlier waiter.
     async fn at_once(&mut self) -> Result<Option<Output>, RequestError> {
-        // What the replica here has is a hint, and costs nothing.
+        // The local replica's state is a free hint.
         let hint = Consistency::Stale { max_staleness: None, min_applied: None };
         let mut found = self.look(hint).await.unwrap_or(None);
         if found.is_none() {
@@ -173,7 +173,7 @@ impl Pop {
         Ok(taken)
     }
 
-    /// Returns the first that is there, and whether it is of the right type.
+    /// Returns the first key that exists, and whether it has the right type.
     async fn look(
         &mut self,
         consistency: Consistency,
@@ -236,14 +236,14 @@ impl Pop {
         Ok(self.client.leave_wait().map_or(event, Event::Ended))
     }
 
-    /// Says why there is no answer.
+    /// Returns the error reply.
     fn failure(&self, error: &RequestError) -> Output {
         let slot = self.wait.awaited.first().map(|it| Slot::of_bytes(&it.key));
         self.port.failure(error, slot, true)
     }
 }
 
-/// Whether a pop was certainly not applied, and may be later: a client that waits does not mind.
+/// Whether a pop was certainly not applied and may succeed later, so a blocked client can retry.
 fn may_pass(error: &RequestError) -> bool {
     match error {
         RequestError::Unknown(_) | RequestError::Elsewhere(_) => false,

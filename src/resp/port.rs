@@ -1,4 +1,4 @@
-//! What the connections of a port have in common.
+//! State shared by a port's connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,15 +26,15 @@ const CURSORS_MAX: usize = 10_000;
 /// A port for Redis clients.
 #[derive(Debug)]
 pub(super) struct Port {
-    /// The node, which may do everything. What a client asks for goes by the node of its login.
+    /// The node, with full rights. Client requests use the node handle of their login.
     pub(super) node: Node,
     pub(super) gate: Arc<Gate>,
-    /// Where its clients find the other nodes, if they look for them.
+    /// How cluster clients find the other nodes, if it serves them.
     pub(super) cluster: Option<Cluster>,
     pub(super) number: u16,
     pub(super) clients: Arc<Clients>,
     pub(super) clients_max: u32,
-    /// Those who wait for something to take.
+    /// The blocked clients.
     pub(super) lines: WaitQueues,
     pub(super) capacity: Arc<Capacity>,
     pub(super) began: Instant,
@@ -42,8 +42,8 @@ pub(super) struct Port {
     stats: Mutex<Stats>,
 }
 
-/// Where each `SCAN` goes on. Clients take a cursor for a number of 64 bits, and a key is none, so the node
-/// remembers which key is meant.
+/// Where each `SCAN` resumes. Clients treat a cursor as a 64-bit number, which cannot hold a key, so the node maps
+/// cursors to keys.
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
     last: u64,
@@ -60,7 +60,7 @@ impl Port {
         let PortSettings { cluster, files, memory } = settings;
         let files = files.and_then(|files| u32::try_from(files).ok()).unwrap_or(u32::MAX);
         let clients_max = CONNECTIONS_MAX.min(files).min(memory.connections_max());
-        // Clients that find their own way are told it.
+        // Cluster clients get redirects.
         let route = if cluster.is_some() { Route::Redirect } else { Route::Proxy };
         Self {
             node: node.via(route),
@@ -85,7 +85,7 @@ impl Port {
         self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes what came of calls that were carried out together, and how long they took.
+    /// Records the results and the duration of a batch of calls.
     pub(super) fn took(&self, calls: &[Call], outputs: &[Output], client: &Client, took: Duration) {
         let at_ms = self.node.wall_ms();
         let last = calls.last().and_then(|call| Operation::numbered(call.operation));
@@ -95,7 +95,7 @@ impl Port {
         calls.iter().zip(outputs).for_each(|(call, output)| stats.found(call, output));
     }
 
-    /// Says why a command about keys of this slot has no answer. Where it changes nothing, that is no reason for doubt.
+    /// Returns the error reply for a command on this slot. A read-only command never has an unknown outcome.
     pub(super) fn failure(&self, error: &RequestError, slot: Option<Slot>, writes: bool) -> Output {
         if let (RequestError::Unknown(why), false) = (error, writes) {
             return Output::Failed(format!("TRYAGAIN {why}"));

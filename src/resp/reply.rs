@@ -1,4 +1,4 @@
-//! Answers of the Redis protocol, in its second and third version.
+//! Reply encoding for RESP2 and RESP3.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -8,9 +8,9 @@ use steadfast_raft::command::call::Output;
 use steadfast_raft::node::api::{Refusal, RequestError};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-/// Values of so many bytes are sent from where they are: to copy them would take longer, and as much memory again.
+/// Values of at least this size are sent without copying, which would be slower and double the memory.
 const SHARED_BYTES_MIN: usize = 8 << 10;
-/// Most pieces that are handed to the system at once.
+/// Most buffers per vectored write.
 const PIECES_MAX: usize = 16;
 
 /// The version of the protocol that a client asked for.
@@ -23,7 +23,7 @@ pub(super) enum Protocol {
     Resp3,
 }
 
-/// Answers that are still to be sent.
+/// Replies not yet sent.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     pieces: VecDeque<Bytes>,
@@ -43,12 +43,12 @@ impl Answers {
         self.len() == 0
     }
 
-    /// Makes room for answers of about so many bytes.
+    /// Reserves about this many bytes for replies.
     pub(super) fn reserve(&mut self, bytes: usize) {
         self.last.reserve(bytes);
     }
 
-    /// Appends an answer.
+    /// Appends a reply.
     pub(super) fn put(&mut self, output: &Output, protocol: Protocol) {
         match output {
             Output::Nil if protocol == Protocol::Resp3 => self.last.put_slice(b"_\r\n"),
@@ -63,7 +63,7 @@ impl Answers {
                 self.last.put_slice(text.as_bytes());
                 self.last.put_slice(b"\r\n");
             }
-            // The older version has no sets and no maps.
+            // RESP2 has no sets or maps.
             Output::Set(list) if protocol == Protocol::Resp3 => self.put_list(b'~', list, protocol),
             Output::List(list) | Output::Set(list) => self.put_list(b'*', list, protocol),
             Output::Map(pairs) => {
@@ -89,13 +89,13 @@ impl Answers {
         }
     }
 
-    /// Appends what nobody asked for just now: a message, or what became of a subscription.
+    /// Appends a push: a message, or a subscription change.
     pub(super) fn push(&mut self, items: &[Output], protocol: Protocol) {
         let kind = if protocol == Protocol::Resp3 { b'>' } else { b'*' };
         self.put_list(kind, items, protocol);
     }
 
-    /// Appends what stands for a list where there is none.
+    /// Appends a null array.
     pub(super) fn put_no_list(&mut self, protocol: Protocol) {
         match protocol {
             Protocol::Resp2 => self.last.put_slice(b"*-1\r\n"),
@@ -152,7 +152,7 @@ impl Answers {
         self.last.put_slice(b"\r\n");
     }
 
-    /// Appends a line. Clients' text is in some of them, so what would end it early becomes a space.
+    /// Appends a line. It may contain client text, so line breaks become spaces.
     fn put_text(&mut self, kind: u8, text: &str) {
         let is_end = |byte: u8| matches!(byte, b'\r' | b'\n');
         self.last.put_u8(kind);
@@ -160,7 +160,7 @@ impl Answers {
         self.last.put_slice(b"\r\n");
     }
 
-    /// Returns them as words, for tests.
+    /// Returns them as text, for tests.
     #[cfg(test)]
     pub(super) fn text(&self) -> String {
         let pieces = self.pieces.iter().map(|piece| &piece[..]).chain([&self.last[..]]);
@@ -176,7 +176,7 @@ impl Answers {
         }
     }
 
-    /// Sends some of them. Nothing is lost if it is dropped half way.
+    /// Sends some of them. Cancel-safe.
     pub(super) async fn send(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         self.cut();
         let mut slices = [IoSlice::new(&[]); PIECES_MAX];
@@ -198,7 +198,7 @@ impl Answers {
             self.pieces.pop_front();
         }
         if self.pieces.is_empty() {
-            // Who has nothing to say needs no memory for it.
+            // An idle connection needs no output buffer.
             self.last = BytesMut::new();
             to.flush().await?;
         }
@@ -206,25 +206,25 @@ impl Answers {
     }
 }
 
-/// Returns names and what belongs to them.
+/// Returns a map reply.
 pub(super) fn map<const N: usize>(pairs: [(&str, Output); N]) -> Output {
     Output::Map(pairs.into_iter().map(|(name, output)| (text(name), output)).collect())
 }
 
-/// Returns a text as an answer.
+/// Returns a text reply.
 pub(super) fn text(text: &str) -> Output {
     Output::Bytes(text.to_owned().into())
 }
 
-/// Returns a count as an answer.
+/// Returns a count reply.
 pub(super) fn count(count: impl TryInto<i64>) -> Output {
     Output::Integer(count.try_into().unwrap_or(i64::MAX))
 }
 
-/// Says why a command has no answer.
+/// Returns the error reply for a failed command.
 ///
-/// Clients send a command again by themselves after `TRYAGAIN`, `CLUSTERDOWN` and `LOADING`, so these are only
-/// said of what was certainly not applied.
+/// Clients retry automatically after `TRYAGAIN`, `CLUSTERDOWN` and `LOADING`, so these are used only if the
+/// command was certainly not applied.
 pub(super) fn failure(error: &RequestError) -> Output {
     Output::Failed(match error {
         RequestError::Unknown(why) => {

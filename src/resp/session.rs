@@ -1,4 +1,4 @@
-//! What a connection remembers, and the commands that it answers itself.
+//! A connection's state, and the commands that it handles itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,13 +29,13 @@ use super::{about, acl, cluster, functions, info, keys, permissions, pop, subscr
 use crate::access::audit::Actor;
 use crate::access::{self, Login, LoginError};
 
-/// An operation and its words: a part of a command that is carried out in parts.
+/// An operation and its arguments: one part of a split command.
 type Part = (u16, Vec<Bytes>);
 
 /// Most bytes of a name that a client gives itself.
 const NAME_BYTES_MAX: usize = 1 << 10;
 
-/// How long a client has to log in, and to begin TLS: strangers must not take all connections.
+/// Timeout for the TLS handshake and login, so that unauthenticated clients cannot take all connections.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection.
@@ -44,12 +44,12 @@ pub(super) struct Session {
     pub(super) port: Arc<Port>,
     pub(super) client: Arc<Client>,
     protocol: Protocol,
-    /// Who it is. It does not count while there is a deadline.
+    /// Its identity. Not valid while the login deadline is set.
     pub(super) login: Login,
-    /// By when a stranger must have logged in.
+    /// When an unauthenticated client must have logged in.
     login_deadline: Option<Instant>,
     consistency: Consistency,
-    /// The transaction that is being put together.
+    /// The transaction being queued.
     queue: Option<Queue>,
     watched: Vec<(Key, Revision)>,
     subscriptions: Subscriptions,
@@ -60,24 +60,24 @@ pub(super) struct Session {
 #[derive(Debug, Default)]
 struct Queue {
     calls: Vec<Call>,
-    /// What the connection answers itself once they are carried out, and the places of the answers.
+    /// Connection commands to run after the others, with the positions of their replies.
     own: Vec<(usize, Vec<Bytes>)>,
     bytes: usize,
-    /// Whether one of them was refused, so that none will be carried out.
+    /// Whether one was rejected, which aborts them all.
     broken: bool,
 }
 
-/// How a command is to be carried out.
+/// How to execute a command.
 enum Dispatch {
-    /// With others.
+    /// In a batch.
     Together(Call),
-    /// Alone, and if need be later.
+    /// Alone, blocking if necessary.
     Waiting(Call, Wait),
     /// In parts.
     Split(Joined, Vec<Call>),
     /// Not at all.
     Refused(Failure),
-    /// By the connection, once what came before has its answer.
+    /// By the connection, after all earlier commands have their replies.
     Own(Vec<Bytes>),
 }
 
@@ -106,7 +106,7 @@ impl Session {
         self.login_deadline.is_some()
     }
 
-    /// Returns by when it must.
+    /// Returns the login deadline.
     pub(super) fn login_deadline(&self) -> Option<Instant> {
         self.login_deadline
     }
@@ -125,7 +125,7 @@ impl Session {
         }
         let is_known = self.login.node.permit(|rights| {
             match (ConnectionCommand::named(&words[0]), words.get(1)) {
-                // Libraries try what newer servers have: that is nothing for the audit log.
+                // Client libraries probe for newer features; that does not belong in the audit log.
                 (Some(own), Some(word)) if own.lacks_subcommand(word) => Ok(false),
                 _ => permissions::check(rights, words).map(|()| true),
             }
@@ -133,13 +133,12 @@ impl Session {
         if is_known == Some(false) { Err("ERR unknown subcommand".into()) } else { Ok(()) }
     }
 
-    /// Whether commands are carried out as they come: the client has logged in, and puts no transaction together.
+    /// Whether commands run as they arrive: the client is logged in and not queueing a transaction.
     fn is_free(&self) -> bool {
         !self.is_stranger() && self.queue.is_none()
     }
 
-    /// Whether the client takes messages alone: in the older version of the protocol it could not tell an answer from
-    /// them.
+    /// Whether the client is in RESP2 subscriber mode, where it could not tell replies from messages.
     fn only_listens(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.are_there()
     }
@@ -149,14 +148,14 @@ impl Session {
         0 < self.subscriptions.tell(&mut wire.answers, self.protocol)
     }
 
-    /// Waits until there is something to tell, unless there `is_already`.
+    /// Waits for a message to push, unless there `is_already` one.
     pub(super) async fn told(&self, is_already: bool) {
         if !is_already {
             self.subscriptions.told().await;
         }
     }
 
-    /// Whether the client has said goodbye.
+    /// Whether the client has sent `QUIT`.
     pub(super) fn has_quit(&self) -> bool {
         self.quit
     }
@@ -166,7 +165,7 @@ impl Session {
         wire.answers.put(&Output::Failed(why.to_owned()), self.protocol);
     }
 
-    /// Carries out commands that came together, and answers each, in order.
+    /// Executes pipelined commands and replies to each, in order.
     pub(super) async fn carry_out(
         &mut self,
         requests: Vec<Request>,
@@ -183,7 +182,7 @@ impl Session {
                 Dispatch::Together(call) => pipeline.call(call),
                 Dispatch::Split(joined, calls) => pipeline.split(joined, calls),
                 Dispatch::Waiting(call, wait) => {
-                    // What comes behind it waits, too.
+                    // Later commands wait too.
                     self.finish(&mut pipeline, wire).await?;
                     let answer = Box::pin(pop::pop(&call, wait, self, wire)).await?;
                     wire.held.keep(answer.bytes());
@@ -195,9 +194,9 @@ impl Session {
                 }
                 Dispatch::Refused(why) => pipeline.answered(why.into()),
                 Dispatch::Own(words) => {
-                    // What a connection says of itself comes after what it was asked before.
+                    // A connection command runs after the commands before it.
                     self.finish(&mut pipeline, wire).await?;
-                    // Again: the client decides how long that takes.
+                    // Check again: the client controls how long that took.
                     if let Err(why) = self.permit(&words) {
                         self.spoil();
                         pipeline.answered(why.into());
@@ -229,7 +228,7 @@ impl Session {
         self.finish(&mut pipeline, wire).await
     }
 
-    /// Carries out all that waits, and answers it. Much is sent at once.
+    /// Executes and replies to all pending commands. Large output is flushed at once.
     async fn finish(
         &self,
         pipeline: &mut Pipeline,
@@ -263,7 +262,7 @@ impl Session {
         Dispatch::Refused(Failure(why.into()))
     }
 
-    /// Decides how a command is carried out.
+    /// Decides how a command is executed.
     fn sort(&mut self, mut words: Vec<Bytes>) -> Dispatch {
         if let Err(why) = self.permit(&words) {
             self.spoil();
@@ -307,9 +306,9 @@ impl Session {
         let mut slots = words.iter().step_by(step).map(|key| Slot::of_bytes(key));
         let first = slots.next();
         let is_apart = words.len().is_multiple_of(step) && slots.any(|slot| Some(slot) != first);
-        // Clients that route themselves split it themselves.
+        // Cluster clients split it themselves.
         let is_for_many = is_apart && self.port.cluster.is_none();
-        // What does not write all or nothing may be split, too, where it is too long for one call.
+        // A command that need not be atomic may also be split if it is too long for one call.
         let is_long = limits::CALL_WORDS_MAX < words.len() && operation.name != "MSET";
         let is_split = is_for_many && !self.port.node.keeps_keys_together();
         if !is_split && !(is_long && (is_for_many || !is_apart)) {
@@ -378,7 +377,7 @@ impl Session {
         answered.unwrap_or_else(Output::from)
     }
 
-    /// Answers a command of the connection, and notes it in the audit log if it belongs there.
+    /// Handles a connection command, and writes it to the audit log if required.
     async fn audited(&mut self, name: &str, words: &[Bytes]) -> Output {
         let Some((action, detail)) = permissions::audited(words) else {
             return self.immediate(name, &words[1..], words).await.unwrap_or_else(Output::from);
@@ -389,7 +388,7 @@ impl Session {
         if let Output::Failed(why) = &answer
             && !why.starts_with("UNKNOWN")
         {
-            // Without its words: one that was not understood may be a password.
+            // Omit the arguments: an unrecognised one may be a password.
             change.outcome = "not_applied";
         } else {
             change.outcome =
@@ -626,7 +625,7 @@ impl Session {
         added
     }
 
-    /// Notes that a command of a transaction could not even be read.
+    /// Marks the transaction as aborted after an unparsable command.
     fn spoil(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.broken = true;
@@ -661,7 +660,7 @@ impl Session {
         }
     }
 
-    /// Answers the connection's own commands of a transaction that was carried out, each in its place.
+    /// Runs the connection commands of an executed transaction, putting each reply in position.
     async fn answer_own(
         &mut self,
         own: Vec<(usize, Vec<Bytes>)>,
@@ -680,8 +679,7 @@ impl Session {
     }
 }
 
-/// Whether a command of a transaction may be answered once the others are carried out: it neither changes keys nor
-/// returns any.
+/// Whether a command in a transaction can run after the others: it neither changes nor returns keys.
 fn is_for_later(words: &[Bytes]) -> bool {
     matches!(
         (words[0].to_ascii_uppercase().as_slice(), words.len() - 1),
@@ -695,7 +693,7 @@ fn is_for_later(words: &[Bytes]) -> bool {
     )
 }
 
-/// Returns a name that a client gives itself or its library, if it can be shown.
+/// Validates a client or library name, which must be printable.
 fn named(name: &Bytes) -> Result<Bytes, Failure> {
     if NAME_BYTES_MAX < name.len() || !name.iter().all(u8::is_ascii_graphic) {
         return Err(

@@ -1,4 +1,4 @@
-//! How often each command was asked for and how long it took: `SLOWLOG`, `LATENCY`, and parts of `INFO`.
+//! Call counts and latencies per command: `SLOWLOG`, `LATENCY`, and parts of `INFO`.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -12,23 +12,23 @@ use super::about::SYNTAX_ERROR;
 use super::clients::Client;
 use super::reply::{count, map, text};
 
-/// Slow commands that are remembered, by default, and how much of each.
+/// Default slow log length, and how much of each command is kept.
 const SLOW_MAX: usize = 128;
 const SLOW_WORDS_MAX: usize = 32;
 const SLOW_WORD_BYTES_MAX: usize = 128;
-/// Most of them that can be asked for.
+/// Largest configurable slow log length.
 const SLOW_MAX_MAX: i64 = 10_000;
-/// Moments that `LATENCY HISTORY` remembers.
+/// Samples kept for `LATENCY HISTORY`.
 const SPIKES_MAX: usize = 160;
 /// The only event of `LATENCY`.
 const EVENT: &str = "command";
-/// A command is counted by the next power of two of its microseconds: the last one stands for 35 minutes and more.
+/// Latency buckets, by the next power of two in microseconds; the last covers 35 minutes and more.
 const BUCKETS: usize = 32;
 
-/// What a port has counted.
+/// A port's statistics.
 #[derive(Debug)]
 pub(super) struct Stats {
-    /// By the numbers of operations, from 1.
+    /// Indexed by operation number, from 1.
     commands: Vec<Counted>,
     /// Commands that connections answer themselves.
     own: u64,
@@ -37,7 +37,7 @@ pub(super) struct Stats {
     failures: u64,
     slow: VecDeque<Slow>,
     slow_count: i64,
-    /// The latest moments at which a command was late, and how late: one a second.
+    /// The latest latency spikes, with time and duration: one per second.
     spikes: VecDeque<(u64, Duration)>,
     longest: Duration,
     settings: Settings,
@@ -46,11 +46,11 @@ pub(super) struct Stats {
 /// What `CONFIG SET` may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Settings {
-    /// Commands that took so many microseconds are slow; -1: none is.
+    /// The slow log threshold in microseconds; -1: off.
     pub(super) slow_us: i64,
-    /// So many are remembered.
+    /// The slow log length.
     pub(super) slow_max: i64,
-    /// Commands that took so many milliseconds are late; 0: none is.
+    /// The latency spike threshold in milliseconds; 0: off.
     pub(super) late_ms: i64,
 }
 
@@ -89,7 +89,7 @@ impl Default for Stats {
 }
 
 impl Settings {
-    /// Changes the one with this name, if it is one of these and the value fits.
+    /// Changes the named setting, if it is one of these and the value is valid.
     pub(super) fn set(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let value: i64 = str::from_utf8(value).ok()?.parse().ok()?;
         let (setting, allowed) = match name.to_ascii_lowercase().as_slice() {
@@ -103,7 +103,7 @@ impl Settings {
 }
 
 impl Stats {
-    /// Notes what calls that were carried out together took, waiting included.
+    /// Records the duration of a batch of calls, including waiting.
     pub(super) fn took(&mut self, calls: &[Call], client: &Client, at_ms: u64, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = (u64::BITS - us.saturating_sub(1).leading_zeros()) as usize;
@@ -127,7 +127,7 @@ impl Stats {
         self.own += 1;
     }
 
-    /// Counts what a call found, or did not.
+    /// Counts a call's hits and misses.
     pub(super) fn found(&mut self, call: &Call, output: &Output) {
         match output {
             Output::Failed(_) | Output::Error(_) => self.failures += 1,
@@ -152,7 +152,7 @@ impl Stats {
         &mut self.settings
     }
 
-    /// Begins to count anew.
+    /// Resets the counts.
     pub(super) fn reset(&mut self) {
         self.commands.fill(Counted::default());
         (self.own, self.hits, self.misses, self.failures) = (0, 0, 0, 0);
@@ -161,7 +161,7 @@ impl Stats {
     fn note_slow(&mut self, call: &Call, client: &Client, at_ms: u64, took: Duration) {
         let name = Operation::numbered(call.operation).map(|operation| operation.name);
         let words = call.words.iter().take(SLOW_WORDS_MAX).map(|word| {
-            // A slice would hold on to all that came with it.
+            // A slice would pin the whole read buffer.
             Bytes::copy_from_slice(&word[..word.len().min(SLOW_WORD_BYTES_MAX)])
         });
         let words = name.map(Bytes::from).into_iter().chain(words).collect();
@@ -242,7 +242,7 @@ impl Stats {
         }
     }
 
-    /// Returns the commands that were asked for, with their names as clients write them.
+    /// Returns the commands that were called, with their client-facing names.
     fn asked(&self) -> impl Iterator<Item = (String, &Counted)> {
         let counted = OPERATIONS.iter().zip(&self.commands[1..]);
         let counted = counted.filter(|(_, counted)| 0 < counted.calls);
@@ -262,7 +262,7 @@ impl Stats {
         Output::Map(self.asked().filter(|(name, _)| is_meant(name)).map(of).collect())
     }
 
-    /// Draws a line for each of the latest moments.
+    /// Draws a line for each recent spike.
     fn graph(&self) -> String {
         let width = |took: Duration| 40 * took.as_millis() / self.longest.as_millis().max(1);
         let mut lines = String::new();
@@ -294,7 +294,7 @@ impl Stats {
         )
     }
 
-    /// Writes the section of `INFO` that says how often what was asked for.
+    /// Writes the `INFO` section with request totals.
     pub(super) fn write_stats(&self, out: &mut String) {
         let commands = self.own + self.commands.iter().map(|it| it.calls).sum::<u64>();
         let Self { hits, misses, failures, .. } = self;
@@ -306,7 +306,7 @@ impl Stats {
         .expect("a text takes all");
     }
 
-    /// Writes the section of `INFO` that says how long each command took.
+    /// Writes the `INFO` section with each command's time.
     pub(super) fn write_commands(&self, out: &mut String) {
         for (name, Counted { calls, took, .. }) in self.asked() {
             let us = took.as_micros();
@@ -321,7 +321,7 @@ impl Stats {
         }
     }
 
-    /// Writes the section of `INFO` that says how long most calls of a command took at most.
+    /// Writes the `INFO` section with each command's latency percentiles.
     pub(super) fn write_latencies(&self, out: &mut String) {
         for (name, counted) in self.asked() {
             let [half, most, nearly_all] = [500, 990, 999].map(|part| counted.within(part));
@@ -345,7 +345,7 @@ impl Counted {
         })
     }
 
-    /// Returns within how many microseconds so many thousandths of the calls were done.
+    /// Returns the latency in microseconds at this quantile, given in thousandths.
     fn within(&self, thousandths: u64) -> u64 {
         let enough = |(_, calls): &(u64, u64)| self.calls * thousandths <= calls * 1_000;
         self.upto().find(enough).map_or(0, |(us, _)| us)

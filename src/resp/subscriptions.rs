@@ -1,11 +1,11 @@
-//! What a connection has subscribed to, and the messages that come.
+//! A connection's subscriptions and their messages.
 //!
 //! ```text
 //!   SUBSCRIBE a b  -->  subscribe a 1 | subscribe b 2 | message a ... | message b ...
 //! ```
 //!
-//! Messages wait at the node until the connection takes them, some at a time; between two such times it reads what the
-//! client sends. Who takes too few is cut off.
+//! Messages queue at the node until the connection takes them, in batches; between batches it reads the client's
+//! input. A subscriber that falls too far behind is disconnected.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::connection::Wire;
 use super::port::Port;
 use super::reply::{Answers, Protocol, count};
 
-/// The commands that change subscriptions: what they are called, what their words are, and whether they add them.
+/// The commands that change subscriptions: name, kind of argument, and whether they subscribe.
 const CHANGES: [(&str, Interest, bool); 6] = [
     ("subscribe", Interest::Channel, true),
     ("psubscribe", Interest::Pattern, true),
@@ -37,9 +37,9 @@ const CHANGES: [(&str, Interest, bool); 6] = [
 pub(super) struct Subscriptions {
     port: Arc<Port>,
     client: Arc<Client>,
-    /// Acts for the client: each message is checked against the rights that it has by then.
+    /// Acts for the client: each message is checked against its current rights.
     pub(super) node: Node,
-    /// It is there while there are any.
+    /// Present while there are subscriptions.
     subscriber: Option<Subscriber>,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Returns what a command asks for, if it is one of these and says what to subscribe to.
+    /// Parses a subscription command, if it is one and names what to subscribe to.
     pub(super) fn asked(words: &[Bytes]) -> Option<Self> {
         let mut changes = CHANGES.into_iter();
         let (name, interest, adds) =
@@ -81,7 +81,7 @@ impl Subscriptions {
         self.subscriber.is_some()
     }
 
-    /// Returns what the client is told of their number: those of shards are counted by themselves.
+    /// Returns the count reported to the client; shard channels are counted separately.
     fn told_count(&self, interest: Interest) -> usize {
         match interest {
             Interest::Channel | Interest::Pattern => {
@@ -100,12 +100,12 @@ impl Subscriptions {
         wire: &mut Wire<impl AsyncWrite + Unpin>,
     ) -> Result<(), Gone> {
         let Change { name, interest, adds } = change;
-        // What was published before comes before the answer.
+        // Messages published earlier precede the reply.
         let mut before = self.subscriber.as_ref().map_or(0, Subscriber::waiting);
         while 0 < before {
             let told = self.tell(&mut wire.answers, protocol);
             wire.send(0).await?;
-            // Nothing is left for who was given up.
+            // A dropped subscriber has nothing left.
             before = if told == 0 { 0 } else { before.saturating_sub(told) };
         }
         let mut names = names.to_vec();
@@ -146,7 +146,7 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Appends messages that wait, some at a time, and returns how many. What was appended before must have been sent.
+    /// Appends a batch of queued messages and returns their count. Earlier output must have been sent.
     pub(super) fn tell(&mut self, answers: &mut Answers, protocol: Protocol) -> usize {
         let Some(subscriber) = &mut self.subscriber else { return 0 };
         let taken = subscriber.take(SMALL_BYTES);

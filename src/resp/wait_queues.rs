@@ -1,23 +1,23 @@
-//! Who waits for something to take, in the order in which they came.
+//! Per-key FIFO queues of blocked clients.
 //!
 //! ```text
-//!   line of a key:  3  7  8  12      watch: the key has changed --> how much is there? --> as many get a turn
+//!   queue of a key: 3  7  8  12      watch: the key has changed --> count the items -----> as many get a turn
 //!                   |  |                     ^                                                      |
-//!                   turns                    +-------------- what came of a turn <------------------+
+//!                   turns                    +-------------- result of a turn <---------------------+
 //! ```
 //!
-//! So a push costs a look and a pop for each item, however many wait, and who came first gets the first item. Who finds
-//! nothing, for somebody at another node was faster, has kept his place. A client that waits for several keys has one
-//! place in each of their lines, and one turn at a time.
+//! So a push costs one check and one pop per item, however many clients wait, and the first client gets the first item.
+//! A client that finds nothing, because one on another node was faster, keeps its position. A client blocked on several
+//! keys is in each of their queues, and has one turn at a time.
 //!
 //! # Invariants
 //!
-//! 1. Where a line is, its watch is in the key's line at the replica ([`Node::wait_for_many`]) before it looks: no
+//! 1. A queue's watch registers for the key at the replica ([`Node::wait_for_many`]) before it checks the key, so no
 //!    change is missed.
-//! 2. Each turn ends in another look, so no item is left while somebody waits: not where a client goes away, nor where
-//!    it takes from another key.
-//! 3. Few watches look at once, and those with news do not wait for the others: however many keys are awaited, they
-//!    do not crowd out the reads of other clients.
+//! 2. Each turn ends with another check, so no item is left while a client waits, even if a client disconnects or pops
+//!    from another key.
+//! 3. Few watches check at once, and notified ones do not wait for the others: however many keys are awaited, they do
+//!    not crowd out other clients' reads.
 //!
 //! [`Node::wait_for_many`]: steadfast_raft::node::Node::wait_for_many
 
@@ -42,16 +42,16 @@ use tokio::time::{Instant, sleep};
 
 use super::port::Port;
 
-/// Most places in all lines, for each connection that the port may have: a client has one for each key that it waits for.
+/// Most entries in all queues, per connection that the port allows: a client has one for each key that it waits for.
 const PLACES_PER_CONNECTION: usize = 10;
-/// Time between two looks where no replica here hears of changes, or nobody answers.
+/// Polling interval when no local replica sees changes, or a check fails.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// Time after which a watch looks anyway: its replica may have moved to another node.
+/// Time after which a watch checks anyway: its replica may have moved to another node.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// Most watches that look at the same time because they have news, and as many without.
+/// Most concurrent checks by notified watches, and as many by the others.
 const LOOKS_MAX: usize = 128;
 
-/// All who wait at a port.
+/// A port's blocked clients.
 #[derive(Debug)]
 pub(super) struct WaitQueues {
     all: Mutex<All>,
@@ -68,16 +68,16 @@ impl Default for WaitQueues {
 
 #[derive(Debug, Default)]
 struct All {
-    /// The number of who came last.
+    /// The number of the latest waiter.
     last: u64,
     clients: usize,
     places: usize,
     /// How many turns there have been.
     turns_given: usize,
     lines: BTreeMap<Awaited, Line>,
-    /// Who may try, and where.
+    /// The clients that have a turn, and on which key.
     turns: BTreeMap<u64, Awaited>,
-    /// Who is being sent something, which takes as long as he likes: nobody waits for him to start.
+    /// Clients that are being sent output, which they can delay at will: others do not wait for them.
     busy: BTreeSet<u64>,
 }
 
@@ -87,14 +87,14 @@ struct Line {
     waiting: BTreeMap<u64, Arc<Notify>>,
     /// How many of them have a turn here.
     trying: usize,
-    /// Those of them whose pops are not on their way yet. They go one after the other, whichever threads they are on.
+    /// Those whose pops are not yet submitted. They submit in order, whichever threads they are on.
     starting: BTreeSet<u64>,
-    /// Has the watch look again.
+    /// Makes the watch check again.
     look: Arc<Notify>,
     watch: Task<()>,
 }
 
-/// A client's place in the lines of all keys that it waits for. It is given up when dropped.
+/// A client's entry in the queues of all its keys, removed on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     port: Arc<Port>,
@@ -109,7 +109,7 @@ impl WaitQueues {
         self.all().clients
     }
 
-    /// Whether somebody waits for this.
+    /// Whether any client waits for this.
     pub(super) fn is_awaited(&self, awaited: &Awaited) -> bool {
         self.all().lines.contains_key(awaited)
     }
@@ -120,7 +120,7 @@ impl WaitQueues {
         self.all().turns_given
     }
 
-    /// Gives turns to those who came first: as many as there are items.
+    /// Gives turns to the earliest waiters, one per item.
     fn give(&self, awaited: &Awaited, items: usize) {
         let mut all = self.all();
         let All { lines, turns, turns_given, busy, .. } = &mut *all;
@@ -147,7 +147,7 @@ impl WaitQueues {
 }
 
 impl All {
-    /// Returns the key at which it is somebody's turn, once all before him have sent their pops.
+    /// Returns the key of a client's turn, once all earlier clients have submitted their pops.
     fn key_to_pop(&self, number: u64) -> Option<Bytes> {
         let awaited = self.turns.get(&number)?;
         let starting = &self.lines.get(awaited)?.starting;
@@ -176,7 +176,7 @@ impl All {
 }
 
 impl Place {
-    /// Gets in line.
+    /// Joins the queues.
     pub(super) fn new(port: &Arc<Port>, wait: &Wait) -> Result<Self, Failure> {
         let mut all = port.lines.all();
         if PLACES_PER_CONNECTION * (port.clients_max as usize) < all.places + wait.awaited.len() {
@@ -193,7 +193,7 @@ impl Place {
                 let watch = spawn(watch(Arc::clone(port), awaited.clone(), Arc::clone(&look)));
                 Line { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), look, watch }
             });
-            // A new watch looks by itself.
+            // A new watch checks by itself.
             if !line.waiting.is_empty() {
                 line.look.notify_one();
             }
@@ -208,7 +208,7 @@ impl Place {
         while !self.port.lines.all().turns.contains_key(&self.number) {
             self.told.notified().await;
         }
-        // Has the system asked for news of the connection first: whoever has gone takes nothing.
+        // Let the runtime poll the socket first, so that a disconnected client pops nothing.
         yield_now().await;
         loop {
             let key = self.port.lines.all().key_to_pop(self.number);
@@ -219,13 +219,13 @@ impl Place {
         }
     }
 
-    /// Carries out the pop of a turn. Its first step hands it to its shard, so the next one may follow then.
+    /// Runs a turn's pop. Its first poll submits it to its shard, and then the next pop may follow.
     pub(super) async fn pop<T>(&self, pop: impl Future<Output = T>) -> T {
         let let_next_start = async { self.port.lines.all().let_next_start(self.number) };
         join(pop, let_next_start).await.0
     }
 
-    /// Does something that the client can draw out. Those behind it go ahead meanwhile.
+    /// Runs work that the client can delay. Later clients go ahead meanwhile.
     pub(super) async fn step_aside<T>(&self, work: impl Future<Output = T>) -> T {
         {
             let mut all = self.port.lines.all();
@@ -237,7 +237,7 @@ impl Place {
         done
     }
 
-    /// Ends a turn that brought nothing.
+    /// Ends a turn that found nothing.
     pub(super) fn end_turn(&self) {
         self.port.lines.all().end_turn(self.number);
     }
@@ -263,7 +263,7 @@ impl Drop for Place {
     }
 }
 
-/// Gives turns to those in a line, for as long as there is one.
+/// Gives turns to a queue's clients for as long as the queue exists.
 async fn watch(port: Arc<Port>, awaited: Awaited, look: Arc<Notify>) {
     let key = Key::try_from(awaited.key.clone()).expect("it was checked to be a key");
     let mut pause = Duration::ZERO;
@@ -289,7 +289,7 @@ async fn watch(port: Arc<Port>, awaited: Awaited, look: Arc<Notify>) {
         };
         place = port.node.wait_for_many(&key);
         let items = items(&port, &awaited).await;
-        // Others get their turn at the thread, also where the look needed no waiting.
+        // Yield to other tasks, even if the check did not wait.
         yield_now().await;
         drop(permit);
         port.lines.give(&awaited, items.unwrap_or(0));
@@ -298,21 +298,21 @@ async fn watch(port: Arc<Port>, awaited: Awaited, look: Arc<Notify>) {
     }
 }
 
-/// Counts what is there to take. `None`: nobody knows.
+/// Counts the available items. `None`: unknown.
 async fn items(port: &Port, awaited: &Awaited) -> Option<usize> {
     let mut calls = vec![awaited.count.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
     match port.node.run(&mut calls, Consistency::Linearizable, deadline).await {
         Ok(answer) => match answer.outputs.as_deref() {
             Some([Output::Integer(count)]) => usize::try_from(*count).ok(),
-            // The stream or the group is gone: its clients are told so.
+            // The stream or the group is gone: all its clients get the error.
             Some([Output::Failed(why)]) if why.starts_with("NOGROUP") => Some(usize::MAX),
-            // Something else is under the key: nothing to take.
+            // The key holds another type: nothing to pop.
             Some([Output::Failed(_) | Output::Nil]) | None => Some(0),
-            // What one reads is there for all.
+            // A read consumes nothing, so wake all.
             Some(_) => Some(usize::MAX),
         },
-        // All have to go there: each try says so.
+        // All clients must be redirected; each attempt tells them so.
         Err(RequestError::Elsewhere(_)) => Some(usize::MAX),
         Err(RequestError::NotApplied(_) | RequestError::Unknown(_)) => None,
     }

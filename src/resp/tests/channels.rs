@@ -1,9 +1,9 @@
-//! Subscribers, and what they are told.
+//! Subscribers and their messages.
 
 use super::*;
 
 impl Client {
-    /// Returns what comes as words, once it ends with these.
+    /// Returns the received text, once it ends with `last`.
     async fn hears(&mut self, last: &str) -> String {
         let mut heard = Vec::new();
         while !heard.ends_with(format!("{last}\r\n").as_bytes()) {
@@ -22,7 +22,7 @@ fn subscribers_are_told_what_redis_tells_them() {
         let told = "*3 $9 subscribe $1 a :1 *3 $9 subscribe $1 b :2 *3 $9 subscribe $1 a :2 \
                     *3 $10 psubscribe $2 a* :3 *3 $10 ssubscribe $1 a :1";
         assert_eq!(client.hears("ssubscribe\r\n$1\r\na\r\n:1").await, told);
-        // Whoever has subscribed and speaks the older version may do little else.
+        // A RESP2 subscriber may run few other commands.
         client.send("GET a\r\nGET\r\nPING\r\nPING x\r\n").await;
         let refused = "-ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context \
                        -ERR wrong number of arguments for 'get' command *2 $4 pong $0 *2 $4 pong $1 x";

@@ -1,5 +1,5 @@
-//! Many clients, and clients that do not do their part: others are served as if they were not there, and what
-//! they make the node hold is bounded.
+//! Many clients, and stalled clients: others are served as usual, and the memory that they make the node hold
+//! is bounded.
 
 use super::*;
 use crate::resp::capacity::HELD_BYTES_MAX;
@@ -34,11 +34,11 @@ fn clients_that_never_read_harm_nobody() {
         assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
         let held = port.capacity.held();
         assert!((1..=HELD_BYTES_MAX).contains(&held), "{held}");
-        // What is large waits until some of them are cut off.
+        // A large reply waits until some of them are disconnected.
         client.send("GET large\r\n").await;
         client.takes(&large()).await;
         assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
-        // And all of them are given up in the end.
+        // Eventually all of them are disconnected.
         while 1 < port.clients.count() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             assert!(started.elapsed() < Duration::from_secs(60), "{}", port.clients.count());
@@ -85,7 +85,7 @@ fn a_flood_of_commands_is_answered_in_order() {
     });
 }
 
-/// Large answers leave before the end, so that none may be left when the next commands are due.
+/// Large replies are flushed early, so none may remain when the next commands are due.
 #[test]
 fn a_flood_of_large_answers_comes_whole() {
     with_port(6, async |port| {

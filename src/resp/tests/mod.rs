@@ -1,4 +1,4 @@
-//! Clients at the port of a simulated node that is a cluster of its own. Time passes when all wait.
+//! Client tests against a simulated single-node cluster. Time advances when all tasks wait.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ mod crowds;
 mod pops;
 mod scripts;
 
-/// What a client's connection holds that neither end has taken.
+/// The buffer size of a client's connection.
 const PIPE_BYTES: usize = 64 << 10;
 
 /// Starts a node, founds a cluster of so many shards, and runs a test with it.
@@ -114,7 +114,7 @@ impl Client {
         self.stream.write_all(bytes.as_ref()).await.expect("it reads");
     }
 
-    /// Sends commands as people type them, and returns the bytes of all answers as words.
+    /// Sends inline commands, and returns all replies as text.
     async fn ask(&mut self, commands: &str) -> String {
         const END: &[u8] = b"$3\r\nend\r\n";
         self.send(format!("{commands}\r\nECHO end\r\n")).await;
@@ -128,7 +128,7 @@ impl Client {
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    /// Takes answers that are these bytes.
+    /// Reads replies and expects these bytes.
     async fn takes(&mut self, expected: &[u8]) {
         let mut taken = vec![0; expected.len()];
         self.stream.read_exact(&mut taken).await.expect("it answers");
@@ -153,7 +153,7 @@ fn what_is_under_a_key_happens_in_order_in_a_pipeline() {
         let answers = "+OK $1 1 :2 :1 $1 2 $-1 :3 $1 3 $1 1";
         assert_eq!(client.ask(pipeline).await, answers);
         assert_eq!(client.ask("SADD s x y\r\nSINTERCARD 1 s").await, ":2 :2", "keys are counted");
-        // What is wrong has its answer in its place.
+        // Errors keep their position among the replies.
         let pipeline = "GET\r\nGET a\r\nNOSUCH x\r\nINCR a\r\nPING";
         let answers = "-ERR wrong number of arguments for 'get' command $1 3 \
                        -ERR unknown command 'NOSUCH', with args beginning with: 'x' :4 +PONG";

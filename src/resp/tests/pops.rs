@@ -1,4 +1,4 @@
-//! Clients that wait for something to take.
+//! Blocking commands.
 
 use super::*;
 
@@ -68,7 +68,7 @@ fn who_reads_a_stream_waits_for_new_entries() {
         let mut one = waiting(&port, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >").await;
         let mut two = waiting(&port, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >").await;
         assert_eq!(client.ask("XADD s 2-0 f new").await, "$3 2-0");
-        // What one reads is there for all; of a group each entry is for one.
+        // A plain read reaches all clients; in a group each entry goes to one.
         for client in [&mut first, &mut second, &mut one] {
             client.takes(&entry("2-0")).await;
         }
@@ -165,7 +165,7 @@ fn what_comes_behind_a_wait_waits_and_what_was_before_does_not() {
         waits.send("GET n\r\n").await;
         assert_eq!(client.ask("GET n\r\nRPUSH q a").await, "$1 1 :1");
         waits.takes(&[&list(&["q", "a"])[..], b":2\r\n$1\r\n2\r\n"].concat()).await;
-        // In a transaction nobody waits.
+        // Nothing blocks in a transaction.
         let answers = client
             .ask("MULTI\r\nBLPOP q 0\r\nRPUSH q b\r\nBLPOP q 0\r\nBRPOPLPUSH q q 0\r\nEXEC")
             .await;
@@ -180,7 +180,7 @@ fn only_what_fits_is_taken() {
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         assert_eq!(client.ask("SET {q}s 1\r\nBLPOP q {q}s 0").await, format!("+OK {wrong}"));
         let mut waits = waiting(&port, "BLPOP q {q}2 0").await;
-        // What is of another type by now is no item, and spoils nothing.
+        // A key whose type has changed is not an item, and causes no error.
         assert_eq!(client.ask("SET q x\r\nRPUSH {q}2 a").await, "+OK :1");
         waits.takes(&list(&["{q}2", "a"])).await;
         let refused = client
