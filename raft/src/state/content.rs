@@ -15,18 +15,17 @@
 //!   meta: the cluster's map
 //! ```
 //!
-//! Version 4 is written where something needs it: a map that says which release every node runs, or a
-//! collection, which no log has before; version 5 where keys are evicted, or a policy says so; version 6 where
-//! there have been users, functions or namespaces; version 7 for the queues of S3-FIFO. Earlier versions are still read:
-//! version 1 had no map, and that of version 2 had nodes that never came or went.
+//! Version 4 is written only when needed: for a map that records the release that all nodes run, or for a collection,
+//! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
+//! users, functions or namespaces; version 7 for the S3-FIFO queues. Earlier versions are still read: version 1 had no
+//! map, and the map of version 2 had a fixed set of nodes.
 //!
-//! Nothing else is in the stream, for nothing else is independent: the index of deadlines and the
-//! count of bytes follow from the keys. Keys past their deadline are in it until an entry removes
-//! them, on all replicas the same one. So equal states have equal streams, and the other way round
-//! (invariant 3 of the design).
+//! Everything else is derived: the deadline index and the byte count follow from the keys. Expired keys stay in the
+//! stream until an entry removes them, the same entry on all replicas. So two states are equal exactly when their
+//! streams are (invariant 3 of the design).
 //!
-//! The stream is cut into chunks without regard to what it says: a long value spans several. Of a collection
-//! no more than a chunk is in memory beside itself.
+//! Chunk boundaries ignore the content: a long value spans several chunks. Streaming a collection takes at most one
+//! chunk of extra memory.
 
 use std::sync::Arc;
 
@@ -118,12 +117,12 @@ struct Chunks<'a, U> {
     buffer: BytesMut,
     version: u8,
     keys: tree::Iter<'a>,
-    /// What is left of a collection.
+    /// The remaining items of a collection.
     items: Option<(&'a Collection, sequence::Iter<'a>)>,
     uses: U,
 }
 
-/// A part of the uses that comes behind the keys.
+/// A part of the usage data, which follows the keys.
 enum Part<'a> {
     Page(&'a Page),
     Queued(&'a [u8]),
@@ -178,22 +177,22 @@ impl<'a, U: Iterator<Item = Part<'a>>> Iterator for Chunks<'a, U> {
 /// Rebuilds a state from its content stream.
 #[derive(Debug, Default)]
 pub struct Loader {
-    /// What has come of the next part of the stream. At most a chunk and the header, or a chunk and
-    /// one key with its value, or one item.
+    /// The bytes received of the next part. At most a chunk and the header, or a chunk and one key with its value, or
+    /// one item.
     buffer: BytesMut,
     version: u8,
     state: State,
-    /// The collection of which there are still items to come.
+    /// The collection whose items are still being read.
     open: Option<Open>,
     /// How many keys are still to come. `None` before the header.
     keys_left: Option<u64>,
-    /// What has come of how often keys are used, and what is still to come.
+    /// The key usage data read so far, and what remains.
     uses: (Uses, Left),
     /// The same for each namespace.
     activity: Vec<(Activity, Left)>,
 }
 
-/// The parts of some uses that are still to come.
+/// The parts of usage data still to be read.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Left {
     count_pages: u32,
@@ -221,7 +220,7 @@ impl Left {
     }
 }
 
-/// A collection that has come in part.
+/// A partly read collection.
 #[derive(Debug)]
 struct Open {
     head: Head,
@@ -231,7 +230,7 @@ struct Open {
     left: u64,
 }
 
-/// What comes before a value.
+/// The header of a value.
 #[derive(Debug)]
 struct Head {
     revision: Revision,
@@ -239,13 +238,13 @@ struct Head {
     key: Key,
 }
 
-/// Why a content stream is not that of a state. Another snapshot may serve.
+/// Why a content stream is invalid. Another snapshot may still be usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// Its bytes are malformed.
     #[error("the content cannot be read: {0}")]
     Malformed(#[from] DecodeError),
-    /// A key does not follow the one before it, or an item of a collection.
+    /// A key, or an item of a collection, is out of order.
     #[error("the keys of the content are out of order, or the items of a collection")]
     Disorder,
     /// A key claims a revision that the shard had not reached.
@@ -259,9 +258,9 @@ pub enum LoadError {
 }
 
 impl Loader {
-    /// Takes the next bytes of the stream, however it was cut.
+    /// Feeds the next bytes of the stream, split anywhere.
     ///
-    /// After an error the loader is of no use.
+    /// After an error the loader is unusable.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), LoadError> {
         self.buffer.extend_from_slice(bytes);
         while !self.buffer.is_empty() {
@@ -288,7 +287,7 @@ impl Loader {
         }
     }
 
-    /// Takes the header, one key or one item off the buffer. Truncated: nothing was taken, more must come.
+    /// Takes the header, one key or one item off the buffer. If truncated, consumes nothing and needs more input.
     fn take_one(&mut self) -> Result<(), LoadError> {
         let mut input = &self.buffer[..];
         match (&mut self.open, self.keys_left) {
@@ -426,7 +425,7 @@ fn get_uses(input: &mut &[u8], version: u8) -> Result<(Uses, Left), DecodeError>
 /// Takes the header of a sketch off the front of `input`, and returns how many pages come.
 fn get_sketch(input: &mut &[u8]) -> Result<(Sketch, u32), DecodeError> {
     let (next, ticks, pages): (u32, u64, u32) = input.read()?;
-    // None, or as many as a hash has places for.
+    // Zero, or a power of two that a hash can address.
     let is_right = pages == 0 || pages.is_power_of_two() && pages <= 1 << 19;
     if is_right && next < pages.max(1) {
         Ok((Sketch::new(next, ticks), pages))

@@ -1,5 +1,5 @@
-//! Scripts run before their entry is in the log: on a copy of the leader's state, which nothing else can change
-//! meanwhile.
+//! Effects replication: scripts run before their entry is logged, on a copy of the leader's state, which nothing
+//! else can change meanwhile.
 //!
 //! ```text
 //!   entry        SET a 1 | EVAL "..." 1 k | GETDEL b
@@ -9,8 +9,8 @@
 //!   into the log SET a 1 | INCR k, EXPIRE k 60 | GETDEL b        every replica applies this, as any entry
 //! ```
 //!
-//! The client is answered with what the script returned, once the entry was applied. It must then be applied to the
-//! very state that was copied: [`crate::shard::propose`] sees to that, and [`ScriptReply::check`] that it was so.
+//! The client gets the script's result once the entry is applied. It must be applied to exactly the state that was
+//! copied: [`crate::shard::propose`] ensures that, and [`ScriptReply::check`] verifies it.
 
 use super::State;
 use crate::command::call::{Batch, Call};
@@ -22,18 +22,18 @@ use crate::data::script::{Interpreter, Reach, Stage};
 use crate::limits;
 use crate::types::{Revision, Slot};
 
-/// What comes of an entry with scripts.
+/// The result of running an entry's scripts.
 #[derive(Debug)]
 pub struct Effects {
     /// The entry as it goes into the log.
     pub entry: Entry,
-    /// For each of its commands what its client is answered, if it had scripts.
+    /// For each command that had scripts, the reply to its client.
     pub script_replies: Vec<Option<ScriptReply>>,
-    /// The last commands, if the entry had no room for them. The first always has.
+    /// The trailing commands that did not fit in the entry. The first always fits.
     pub rest: Vec<Command>,
 }
 
-/// What the client of a script is answered.
+/// The reply to a script's client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptReply {
     result: CommandResult,
@@ -41,7 +41,7 @@ pub struct ScriptReply {
 }
 
 impl ScriptReply {
-    /// Puts the answer into the reply of the state.
+    /// Merges the script's result into the state's reply.
     ///
     /// # Panics
     ///
@@ -53,14 +53,14 @@ impl ScriptReply {
 }
 
 impl Command {
-    /// Whether it asks for scripts, so that it must not be in the log as it is.
+    /// Whether it contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
         matches!(self, Self::Run(batch) if batch.calls.iter().any(|call| call.script().is_some()))
     }
 }
 
 impl State {
-    /// Runs the scripts of an entry on this copy of the state, and puts what they did in their place.
+    /// Runs the scripts of an entry on this copy of the state, and replaces them with their writes.
     pub fn run_scripts(&mut self, entry: Entry, run: &mut Interpreter<'_>) -> Effects {
         let Entry { stamp, expired_max, eviction, commands } = entry;
         let mut changes = Changes::default();
@@ -79,7 +79,7 @@ impl State {
                 instead = Some(calls);
                 answer = Some(ScriptReply { result, applied: self.applied() });
             } else if 0 < scripts {
-                // Later ones see what came of it.
+                // Later commands see its effects.
                 self.carry_out(&command, &mut changes);
             }
             bytes += codec::command_bytes(instead.as_ref().unwrap_or(&command));
@@ -101,7 +101,7 @@ impl State {
         }
     }
 
-    /// Carries out calls among which there are scripts. Returns what has the same effect without any.
+    /// Runs a batch that contains scripts. Returns an equivalent command without scripts.
     fn run_ahead(&mut self, batch: &Batch, run: &mut Interpreter<'_>) -> (Command, CommandResult) {
         let instead = |calls| {
             let output_bytes_max =

@@ -1,4 +1,4 @@
-//! The contents of one shard, as a value.
+//! A shard's state machine.
 //!
 //! ```text
 //!   entry --> apply --> replies, changed keys        get <-- key
@@ -11,10 +11,10 @@
 //!   +---------------------------------------------------------+
 //! ```
 //!
-//! [`State::apply`] is the only way to change it. It knows nothing but its arguments, touches
-//! nothing but the state and walks nothing unordered, so replicas that apply the same entries in
-//! the same order are equal (invariant 3 of the design). Whatever shapes a result is in the entry
-//! or in the state (D4). What commands do to keys is in [`crate::data`].
+//! [`State::apply`] is the only way to change it. It depends only on its arguments, changes only the state and iterates
+//! over nothing unordered, so replicas that apply the same entries in the same order are equal (invariant 3 of the
+//! design). Every input to a result is in the entry or in the state (D4). What commands do to keys is in
+//! [`crate::data`].
 //!
 //! # Invariants
 //!
@@ -46,30 +46,30 @@ pub mod meta;
 #[cfg(test)]
 mod tests;
 
-/// What a key counts for that holds plain bytes, at most.
+/// The maximum accounted size of a string key.
 const PLAIN_BYTES_MAX: u64 =
     (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
 
 /// The contents of one shard: a pure function of its log.
 ///
-/// A clone is a view of this moment. It costs the same whatever the state holds, and as long as
-/// it lives the state copies the parts that it changes: drop it soon.
+/// A clone is a point-in-time view, made in O(1). While it lives, the state copies the parts that it changes, so drop
+/// it soon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     keyspace: Keyspace,
-    /// Ascending, neither empty nor touching ranges.
+    /// Ascending, non-empty, non-adjacent ranges.
     slots: Arc<[RangeInclusive<Slot>]>,
     epoch: Epoch,
     /// Outside the meta shard it has only namespaces.
     meta: Arc<Meta>,
 }
 
-/// What came of an entry.
+/// The result of applying an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The replies to its commands, in order.
     pub replies: Vec<Reply>,
-    /// What else they leave behind.
+    /// The changes that they made.
     pub changes: Changes,
 }
 
@@ -78,7 +78,7 @@ pub struct Applied {
 pub struct Growth {
     /// By how much [`State::bytes`] would grow.
     pub bytes: u64,
-    /// What the largest key that it writes would count for, if that is more than any of them does; else 0.
+    /// The accounted size of the largest key that it would write, if larger than any of them now; else 0.
     pub key_bytes: u64,
 }
 
@@ -110,7 +110,7 @@ impl State {
         Ok(self.keyspace.get(key))
     }
 
-    /// Carries out calls that only read, at the leader's time `now`, and answers as many as have room.
+    /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
     pub fn read(&self, calls: &[Call], now: LogTime, given: Given) -> Result<Looked, NotOwner> {
         if !self.owns_keys(calls.iter().flat_map(Call::keys)) {
             return Err(NotOwner { epoch: self.epoch });
@@ -118,8 +118,8 @@ impl State {
         Ok(data::look(calls, &self.keyspace, now, given))
     }
 
-    /// Returns the keys at `from` and above that exist here, ascending, those excepted that another
-    /// shard owns; `None` stands for one that was passed over. So the caller bounds the work.
+    /// Returns the stored keys from `from` upwards, except those that another shard owns. A skipped key yields `None`,
+    /// so that the caller can bound the work.
     pub fn scan(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Option<&Stored>)> {
         self.keyspace.iter_from(from).map(|stored| {
             let is_here = stored.exists_at(self.now()) && self.owns(Slot::of_bytes(stored.key()));
@@ -127,8 +127,8 @@ impl State {
         })
     }
 
-    /// Looks at up to so many keys at `from` and above. `see` is told of each that exists what it counts for, and how often
-    /// it was used. Returns where to go on.
+    /// Visits a bounded number of keys from `from` upwards, calling `see` with each existing key's accounted size and
+    /// use count. Returns where to resume.
     pub fn weigh(
         &self,
         from: &[u8],
@@ -157,7 +157,7 @@ impl State {
         self.keyspace.applied()
     }
 
-    /// Returns the version of the slot map that made the shard own what it owns. 0: none has yet.
+    /// Returns the slot map version that assigned the shard its slots. 0: none has yet.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -173,7 +173,7 @@ impl State {
         self.slots.get(at).is_some_and(|range| range.contains(&slot))
     }
 
-    /// Returns the number of keys, those past their deadline and not yet removed included.
+    /// Returns the number of keys, including expired ones not yet removed.
     pub fn keys(&self) -> u64 {
         self.keyspace.len() as u64
     }
@@ -183,12 +183,12 @@ impl State {
         self.keyspace.expiring() as u64
     }
 
-    /// Returns the bytes that the keys count for, those not yet removed included.
+    /// Returns the keys' accounted bytes, including keys not yet removed.
     pub fn bytes(&self) -> u64 {
         self.keyspace.bytes()
     }
 
-    /// Returns the part of them that keys with a deadline have.
+    /// Returns the bytes of keys with a deadline.
     pub fn expiring_bytes(&self) -> u64 {
         self.keyspace.expiring_bytes()
     }
@@ -209,7 +209,7 @@ impl State {
             Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) => {
                 return Growth::default();
             }
-            // A number that is there may get a digit longer: no reason to stop counting.
+            // An existing number may gain a digit; that is no reason to reject increments.
             Command::Increment { increment, .. } if self.keyspace.get(&increment.key).is_some() => {
                 return Growth::default();
             }
@@ -231,12 +231,12 @@ impl State {
         }
     }
 
-    /// Returns what a command adds at most in any state, if anyone can say. It costs less.
+    /// Returns an upper bound on a command's growth in any state, if there is one. Cheaper.
     pub fn growth_max(command: &Command) -> u64 {
         let items = match command {
             Command::Transact(transaction) => transaction.items() as u64,
             Command::Run(batch) if batch.calls.iter().any(Call::copies) => return u64::MAX,
-            // Some write more than they say: a bit far behind the end.
+            // Some write more than their arguments: a bit set far past the end.
             Command::Run(batch) => {
                 let words = batch.calls.iter().map(|call| call.words.len() as u64).sum::<u64>();
                 let more = batch.calls.len() as u64 * limits::VALUE_BYTES_MAX as u64;
@@ -252,7 +252,7 @@ impl State {
         codec::command_bytes(command) as u64 + items * item_bytes
     }
 
-    /// Returns what the largest key that a command writes counts for then, at most. It costs less than
+    /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than
     /// [`State::growth`].
     pub fn key_bytes_max(&self, command: &Command) -> u64 {
         let Command::Run(batch) = command else { return Self::growth_max(command) };
@@ -264,7 +264,7 @@ impl State {
         let collections = batch.keys().map(|key| self.keyspace.collection_bytes(key));
         let added = match collections.max().unwrap_or(0) {
             0 => new,
-            // What goes from one to another is not among the words.
+            // Data moved between keys is not in the arguments.
             largest => {
                 let moves = batch.calls.iter().filter(|call| 1 < call.keys().count()).count();
                 largest + new + moves as u64 * limits::VALUE_BYTES_MAX as u64

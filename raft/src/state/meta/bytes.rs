@@ -51,7 +51,7 @@ impl Meta {
         }
     }
 
-    /// Takes off what [`Meta::put`] appended in a stream of this version, which is 2 at least.
+    /// Decodes what [`Meta::put`] appended in a stream of this version, which is at least 2.
     pub(in crate::state) fn get(input: &mut &[u8], content: u8) -> Result<Self, DecodeError> {
         let (version, cluster) = input.read()?;
         let nodes = sorted_nodes().get(input)?.into_iter().map(|(node, (counter, addresses))| {

@@ -1,7 +1,7 @@
-//! Carrying out what was decided on the map.
+//! Applies decisions to the cluster map.
 //!
-//! Whether a decision is wise (who can be reached, who has room) was looked at by whoever made it,
-//! on this very version of the map. Here is only what would make the map contradict itself.
+//! The proposer has checked, against this same version of the map, that a decision is sensible
+//! (reachability, capacity). This module only rejects what would make the map inconsistent.
 
 use super::{Meta, NodePhase, NodeRecord, OperationRecord};
 use crate::command::membership::{Decision, MembershipChange, Request};
@@ -9,7 +9,7 @@ use crate::command::meta::{Addresses, Phase};
 use crate::types::{LogTime, NodeId, OperationId, ReplicaId, ShardId};
 
 impl Meta {
-    /// Whether a decision can be carried out, and would change anything.
+    /// Whether a decision is valid and would change anything.
     pub(super) fn allows(&self, decision: &Decision) -> bool {
         match decision {
             Decision::Begin { request, .. } => self.allows_request(request),
@@ -42,7 +42,7 @@ impl Meta {
         }
     }
 
-    /// Whether no node but `except` is reached at `peer`.
+    /// Whether no node but `except` has the address `peer`.
     fn is_free(&self, peer: &str, except: Option<NodeId>) -> bool {
         self.nodes
             .iter()
@@ -64,7 +64,7 @@ impl Meta {
             && !now.eq(nodes.iter().copied())
     }
 
-    /// Whether nothing is left of a node that leaves, or it never came.
+    /// Whether a leaving node has nothing left, or a node never joined.
     fn can_be_forgotten(&self, node: NodeId) -> bool {
         match self.nodes.get(&node).map(|record| record.phase) {
             Some(NodePhase::Joining) => true,
@@ -77,7 +77,7 @@ impl Meta {
         }
     }
 
-    /// Carries out a decision that [`Meta::allows`].
+    /// Applies a decision that [`Meta::allows`].
     pub(super) fn carry_out(&mut self, decision: &Decision, now: LogTime) {
         match decision {
             Decision::Begin { request, by, history_max } => {
@@ -110,7 +110,7 @@ impl Meta {
         }
     }
 
-    /// Begins what was asked for, and returns the node that it is about.
+    /// Starts a requested operation, and returns the node that it concerns.
     fn begin(&mut self, request: &Request) -> Option<NodeId> {
         match request {
             Request::Add { addresses, zone } => Some(self.expect(addresses, zone)),
@@ -190,7 +190,7 @@ impl Meta {
         }
     }
 
-    /// Takes a node off the map. One that was to take over from another leaves that one as it was.
+    /// Removes a node from the map. If it was to replace another, that one reverts to what it was.
     fn forget(&mut self, node: NodeId) {
         self.nodes.remove(&node);
         for record in self.nodes.values_mut() {

@@ -1,4 +1,4 @@
-//! The cluster's map: which nodes there are, which shards, and where their replicas live (D8).
+//! The cluster map: nodes, shards and replica placement (D8).
 //!
 //! ```text
 //!   Bootstrap --> shard 0   creating         Activate --> shard s   active
@@ -7,22 +7,22 @@
 //!   Begin{add}   --> node joining -- Joined --> active <--drain, undrain--> draining
 //!   Begin{remove, replace}                         \---> leaving -- Forget --> gone, its id for ever
 //!
-//!   Place{shard, nodes} --> the shard has a change on its way -- Changed --> new replicas, or the old
+//!   Place{shard, nodes} --> the shard has a change in progress - Changed --> new replicas, or the old
 //! ```
 //!
-//! It is a part of the state of shard 0, the *meta* shard; in every other shard it has only namespaces. All
-//! nodes follow it: it says which replicas a node must have and who should lead. It does not say
-//! who owns a slot: that each shard says itself, and the map may lag behind. Nor does it say who
-//! votes: it says who should, and each shard's leader sees to it and reports.
+//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces. All
+//! nodes follow it: it lists the replicas that a node must have and the preferred leaders. It is not
+//! authoritative for slot ownership, which each shard records itself, and the map may lag. Nor for voters:
+//! it gives the target, which each shard's leader carries out and reports.
 //!
 //! # Invariants
 //!
 //! 1. `version` counts the commands that changed anything, and nothing else. 0: the map is empty.
-//! 2. What one entry has said is void when it comes again.
+//! 2. Commands are idempotent: a repeated one has no effect.
 //! 3. A replica's id is given out once: `counter` of its node has reached it and never decreases.
 //!    In the meta shard a node has the same replica from when it joins to when it is forgotten.
 //! 4. A node's id is given out once: `last_node` has reached it and never decreases.
-//! 5. A shard has at most one change of members on its way (invariant 9 of the design).
+//! 5. A shard has at most one membership change in progress (invariant 9 of the design).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,9 +52,9 @@ pub struct Meta {
     changes: BTreeMap<ShardId, MembershipChange>,
     paused: bool,
     operations: BTreeMap<OperationId, OperationRecord>,
-    /// What every node runs at least.
+    /// The minimum release that all nodes run.
     release: Release,
-    /// Which keys go when a node is full.
+    /// The eviction policy.
     eviction: Policy,
     users: Arc<Users>,
     libraries: Arc<Libraries>,
@@ -64,39 +64,39 @@ pub struct Meta {
 /// A node in the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// Where it was last known to be reached.
+    /// Its last known addresses.
     pub addresses: Addresses,
     /// The zone it is in. Empty: none.
     pub zone: String,
     /// The highest counter that a replica there was given.
     pub counter: u32,
-    /// How it stands in the cluster.
+    /// Its lifecycle phase.
     pub phase: NodePhase,
 }
 
-/// How a node stands in the cluster.
+/// A node's lifecycle phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodePhase {
-    /// It was asked to take its place, and has not been seen there yet.
+    /// It was added, and has not been seen in the cluster yet.
     Joining,
     /// It has replicas, and gets its share of new ones.
     #[default]
     Active,
     /// It leads nothing and gets no more replicas.
     Draining,
-    /// Its replicas go elsewhere, and then it goes.
+    /// Its replicas are moving away; then it is removed.
     Leaving {
-        /// The node that gets them, if one takes its place.
+        /// Its replacement, if any.
         heir: Option<NodeId>,
     },
 }
 
-/// What an operator asked of the cluster, and how far it has come.
+/// An operator's request and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperationRecord {
     /// What was asked for.
     pub request: Request,
-    /// The node that it is about: a new one's own id. `None`: all of them.
+    /// The node concerned (for a new one, its new id). `None`: all nodes.
     pub node: Option<NodeId>,
     /// Who asked, and why.
     pub by: String,
@@ -104,7 +104,7 @@ pub struct OperationRecord {
     pub begun: LogTime,
     /// When it ended, and why it failed if it did.
     pub ended: Option<(LogTime, Option<String>)>,
-    /// Changes of shards' members that were made while it went on.
+    /// Membership changes made while it ran.
     pub changes_made: u32,
 }
 
@@ -124,12 +124,12 @@ impl Meta {
         &self.nodes
     }
 
-    /// Returns the release that every node runs at least: what came with it may be used.
+    /// Returns the minimum release that all nodes run, whose features may be used.
     pub fn release(&self) -> Release {
         self.release
     }
 
-    /// Returns which keys go when a node is full.
+    /// Returns the eviction policy.
     pub fn eviction(&self) -> Policy {
         self.eviction
     }
@@ -154,7 +154,7 @@ impl Meta {
         self.last_node
     }
 
-    /// Whether a node was on the map and is no more.
+    /// Whether a node was on the map and was removed.
     pub fn has_left(&self, node: NodeId) -> bool {
         node <= self.last_node && !self.nodes.contains_key(&node)
     }
@@ -164,23 +164,23 @@ impl Meta {
         &self.shards
     }
 
-    /// Returns the changes of shards' members that are on their way.
+    /// Returns the membership changes in progress.
     pub fn changes(&self) -> &BTreeMap<ShardId, MembershipChange> {
         &self.changes
     }
 
-    /// Whether no such change is to begin.
+    /// Whether new changes are paused.
     pub fn is_paused(&self) -> bool {
         self.paused
     }
 
-    /// Returns what operators asked for, of late.
+    /// Returns recent operator requests.
     pub fn operations(&self) -> &BTreeMap<OperationId, OperationRecord> {
         &self.operations
     }
 
-    /// Returns the replicas that `shard` has by the map: those that are to stay or to go, then those
-    /// that are to come. In the meta shard every node that has joined has one.
+    /// Returns the replicas of `shard` in the map: current ones (staying or leaving), then incoming ones.
+    /// In the meta shard every node that has joined has one.
     pub fn replicas(&self, shard: ShardId) -> Vec<ReplicaId> {
         let old = self.shards.get(&shard).map(|record| &record.replicas[..]).unwrap_or_default();
         let new = self.changes.get(&shard).map(|change| &change.replicas[..]).unwrap_or_default();
@@ -194,7 +194,7 @@ impl Meta {
         replicas
     }
 
-    /// Returns the map as `command` makes it, for those who plan.
+    /// Returns the map after `command`, for planning.
     pub fn after(&self, command: &MetaCommand) -> Option<Self> {
         self.is_changed_by(command).then(|| {
             let mut after = self.clone();
@@ -235,7 +235,7 @@ impl Meta {
         })
     }
 
-    /// Makes a change that [`Meta::is_changed_by`] has let pass, at the shard's time `now`.
+    /// Applies a change that [`Meta::is_changed_by`] accepted, at the shard's time `now`.
     pub(super) fn change(&mut self, command: &MetaCommand, now: LogTime) {
         self.version.0 += 1;
         match command {

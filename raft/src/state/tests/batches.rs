@@ -1,4 +1,4 @@
-//! Operations that came by their words: their bytes, and the room that is kept for them.
+//! Operations given by their arguments: their encoding, and the memory reserved for them.
 
 use bytes::{Bytes, BytesMut};
 

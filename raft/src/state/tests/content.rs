@@ -61,7 +61,7 @@ fn small() -> State {
 // These bytes are on users' disks. If they change, add a version; never edit them.
 const SMALL_NUMBERS: &str = "0000000000000020 0000000000000003 0000000000000003 0001 0000 3fff";
 const NO_MAP: &str = "0000000000000000 00000000000000000000000000000000 0000 0000";
-/// What came with nodes that come and go.
+/// The fields added for membership changes.
 const NO_CHANGES: &str = "00000000 00 0000 0000";
 const SMALL_AB: &str = "0000000000000003 00 0002 6162 00000003 78797a";
 const SMALL_B: &str = "0000000000000001 01 0000000000000011 0001 62 00000001 32";
@@ -151,7 +151,7 @@ fn collections() -> State {
     after(&["HSET h f v", "RPUSH l a bc", "SADD s m", "ZADD z 1.5 m"])
 }
 
-/// Returns what comes of these commands.
+/// Returns the state after these commands.
 fn after(commands: &[&str]) -> State {
     let call = |command: &&str| {
         let mut words = command.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
@@ -166,7 +166,7 @@ fn after(commands: &[&str]) -> State {
     state
 }
 
-/// Version 4, with a map that is no one's. These bytes will be on users' disks.
+/// Version 4, with a map of no cluster. These bytes will be on users' disks.
 fn collections_with(keys: &str, parts: &[&str]) -> Bytes {
     let numbers = "0000000000000010 0000000000000004 0000000000000003 0001 0000 3fff";
     let release = "0000 0001";
@@ -185,7 +185,7 @@ fn content_v4_has_collections() {
     assert_eq!(load(&golden), Ok(collections()));
 }
 
-/// What does not end is written as before: see [`HASH`].
+/// Fields without expiry are written as before: see [`HASH`].
 #[test]
 fn content_has_the_ends_of_fields() {
     let state = after(&["HSET h f 1", "HSET h f 2", "HSET h f v", "HPEXPIREAT h 48 FIELDS 1 f"]);

@@ -1,4 +1,4 @@
-//! Which keys go when room must be made, and that replicas agree on it.
+//! Which keys are evicted, and that replicas agree on it.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ fn has(state: &State, number: u64) -> bool {
     state.get(&key(&name(number))).expect("it owns all").is_some()
 }
 
-/// Returns the same as a replica has it that begins with a snapshot.
+/// Returns the state as restored from a snapshot.
 pub(super) fn from_snapshot(state: &State) -> State {
     let mut loader = Loader::default();
     state.chunks().for_each(|chunk| loader.feed(&chunk).expect("it is whole"));
@@ -160,7 +160,7 @@ fn what_was_not_used_for_longest_goes_first() {
     let mut state = state();
     let policy = Policy::AllKeysLru;
     state.apply(&entry(2, policy, &[], (0..1_000).map(|it| put(it, None)).collect()));
-    // Often, long ago: that is no help.
+    // Frequent use long ago does not protect a key.
     let (early, late): (Vec<_>, Vec<_>) = ((0..200).collect(), (200..400).collect());
     for _ in 0..9 {
         state.apply(&entry(3, policy, &early, vec![]));
@@ -192,7 +192,7 @@ fn only_keys_with_a_time_to_live_go_where_the_policy_says_so() {
             let left: Vec<_> = (900..1_500).filter(|number| has(&state, *number)).collect();
             assert!(left.iter().copied().eq(900..900 + left.len() as u64), "the next to expire go");
         }
-        // Nothing else may go, so the state is larger than it should be.
+        // Nothing else is evictable, so the state exceeds its budget.
         let (bytes, more) = (state.bytes(), puts(3_000..3_900, |_| None));
         state.apply(&entry(2, policy, &[], more));
         assert!(BYTES_MAX < state.bytes() && bytes < state.bytes());

@@ -1,4 +1,4 @@
-//! Scripts say what single commands do; properties say what holds whatever they do.
+//! Scripts test single commands; property tests check invariants over any log.
 
 mod batches;
 mod content;

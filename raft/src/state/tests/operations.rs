@@ -1,4 +1,4 @@
-//! All operations at random: replicas agree, whatever they began from.
+//! Random operations: replicas agree, whatever state they started from.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -14,9 +14,9 @@ use crate::state::content::Loader;
 use crate::state::{State, Stored};
 use crate::types::{Epoch, LogTime, Slot};
 
-/// Few, so that commands meet.
+/// Few, so that commands collide.
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
-/// What may stand where a command wants no key: one of them will do.
+/// Candidates for non-key arguments: one of them will be valid.
 const WORDS: [&str; 9] = ["1", "0", "2", "-1", "1.5", "[a", "+", "b", "*"];
 
 /// Makes calls that a client could make, several of each operation whose name begins like this.
@@ -27,7 +27,7 @@ fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
         let before = calls.len();
         let tried = (0..2_000).map(|_| Call { operation: number, words: words(operation, random) });
         calls.extend(tried.filter(|call| data::check(call).is_ok()).take(10));
-        // These want what was dumped.
+        // These need a dump payload.
         let is_met =
             before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
         assert!(is_met, "chance finds no words for {}", operation.name);
@@ -35,7 +35,7 @@ fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
     calls
 }
 
-/// Draws words for what an operation must have, and some that it may have.
+/// Draws an operation's required arguments, and some optional ones.
 fn words(operation: &Operation, random: &mut StdRng) -> Vec<Bytes> {
     let (before, options, behind) = parts(match operation.name {
         // One of several ways to say where.
@@ -44,7 +44,7 @@ fn words(operation: &Operation, random: &mut StdRng) -> Vec<Bytes> {
         _ => operation.words,
     });
     let mut words: Vec<_> = before.iter().map(|place| word(place, random)).collect();
-    // Behind the options of some there are words that they must have, too.
+    // Some also have required arguments after their options.
     let options = options.split(|c: char| !c.is_ascii_alphanumeric());
     let options: Vec<&str> = options.filter(|word| !word.is_empty()).chain(WORDS).collect();
     for _ in 0..random.random_range(0..4) {
@@ -103,7 +103,7 @@ fn replicas_agree_after_any_operations() {
     check_replicas("");
 }
 
-/// They seldom meet where there are others.
+/// They rarely collide when mixed with other operations.
 #[test]
 fn replicas_agree_after_operations_on_streams() {
     check_replicas("X");

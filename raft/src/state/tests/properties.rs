@@ -23,7 +23,7 @@ use crate::state::content::Loader;
 use crate::state::{Growth, State};
 use crate::types::{Epoch, Key, LogTime, NodeId, Revision, Slot, TtlMs, Value};
 
-/// Few keys, so that commands meet; of three slots, so that some are owned and some not.
+/// Few keys, so that commands collide; of three slots, so that some are owned and some not.
 const KEYS: [&str; 6] = ["a", "b", "c", "{a}x", "{a}y", "{b}x"];
 
 /// Those of one slot.
@@ -80,7 +80,7 @@ fn any_log() -> impl Strategy<Value = Vec<Entry>> {
     })
 }
 
-/// One whose entries also make room.
+/// One whose entries also evict.
 fn any_evicting_log() -> impl Strategy<Value = Vec<Entry>> {
     let policy = proptest::sample::select(Policy::ALL.to_vec());
     let eviction = (policy, 0..600_u64, 0..4_u32, vec(any::<u32>(), 0..4));
@@ -105,7 +105,7 @@ fn stream(state: &State) -> Vec<u8> {
     state.chunks().flatten().collect()
 }
 
-/// The same semantics in the plainest words: no index, no lazy removal, no counting.
+/// A reference model of the semantics: no index, no lazy removal, no counting.
 #[derive(Default)]
 struct Plain {
     keys: BTreeMap<Key, (Value, u64, Option<u64>)>,
@@ -203,7 +203,7 @@ impl Plain {
         Ok(Counted { value, created, deadline: deadline.map(LogTime) })
     }
 
-    /// Takes each step as a command of its own, then has all share one revision; or goes back.
+    /// Runs each step as its own command, then gives all one revision, or rolls back.
     fn transact(&mut self, transaction: &Transaction) -> CommandResult {
         let holds = |Check { key, test }: &Check| {
             let found = self.keys.get(key);
@@ -333,7 +333,7 @@ fn key_of(command: &Command) -> Option<&Key> {
     }
 }
 
-/// Whether the words above say what comes of a command. Of who is on the map, scripts do.
+/// Whether the model covers a command. Changes of the map's nodes are covered by scripts.
 fn is_in_plain_words(command: &Command) -> bool {
     !matches!(
         command,
@@ -414,7 +414,7 @@ proptest! {
         prop_assert_eq!(rebuilt.hash(), whole.hash());
     }
 
-    /// Replies and reads are those of the plain words above.
+    /// Replies and reads match the model.
     #[test]
     fn the_state_does_what_the_plain_words_say(mut log in any_log()) {
         log.iter_mut().for_each(|entry| entry.commands.retain(is_in_plain_words));
@@ -447,8 +447,8 @@ proptest! {
         }
     }
 
-    /// What the bound on memory is compared with is what a command then adds, but for some digits of a
-    /// number that is there.
+    /// The growth checked against the memory limit is what a command then adds, except for a few
+    /// digits of an existing number.
     #[test]
     fn growth_is_what_a_command_adds(log in any_log()) {
         let mut state = State::default();
