@@ -4,7 +4,7 @@ use mlua::{Lua, Table, Variadic};
 
 use super::raised;
 
-/// An operation on a number, and one on two.
+/// Unary and binary operations.
 type One = fn(i32) -> i32;
 type Two = fn(i32, i32) -> i32;
 
@@ -23,7 +23,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
         };
         library.set(name, lua.create_function(all)?)?;
     }
-    // How far is counted by the lowest five bits.
+    // The shift count is the lowest five bits.
     let moved: [(&str, Two); 5] = [
         ("lshift", |a, by| a.wrapping_shl(by.cast_unsigned())),
         ("rshift", |a, by| a.cast_unsigned().wrapping_shr(by.cast_unsigned()).cast_signed()),

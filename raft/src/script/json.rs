@@ -1,4 +1,4 @@
-//! `cjson`: JSON as scripts have it in Redis.
+//! `cjson`: JSON, as in Redis scripts.
 
 use std::rc::Rc;
 
@@ -6,9 +6,9 @@ use mlua::{Lua, LuaString, Table, Value};
 
 use super::{Running, raised};
 
-/// Tables in tables, at most: each takes some of the thread's stack.
+/// Maximum table nesting: each level uses the thread's stack.
 const DEPTH_MAX: usize = 128;
-/// An array may have so many places, or twice as many as it has items. The others are `null`.
+/// A sparse array may have this length, or twice its item count. Gaps are `null`.
 const SPARSE_PLACES: usize = 10;
 
 pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
@@ -43,7 +43,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn put(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        // A table that is in many others is written as often.
+        // A shared table is written once per reference.
         self.running.go_on(self.out.len())?;
         match value {
             Value::Nil => self.out.extend(b"null"),
@@ -131,7 +131,7 @@ impl Writer<'_> {
     }
 }
 
-/// Returns how many places a table has, if it is an array.
+/// Returns a table's length, if it is an array.
 fn places(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
     let (mut items, mut places) = (0_usize, 0);
     for pair in table.pairs::<Value, Value>() {
@@ -158,7 +158,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Returns the first byte of the next token, which is still to be taken.
+    /// Peeks at the first byte of the next token.
     fn token(&mut self) -> Option<u8> {
         let rest = &self.text[self.at..];
         let spaces = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
@@ -270,7 +270,7 @@ impl Reader<'_> {
         Ok(Value::Number(number))
     }
 
-    /// Reads a text that begins here.
+    /// Reads a string that starts here.
     fn string(&mut self) -> mlua::Result<Vec<u8>> {
         let mut text = Vec::new();
         self.at += 1;
@@ -311,7 +311,7 @@ impl Reader<'_> {
         raised(self.lua, &format!("Expected value but found {what} at character {}", self.at + 1))
     }
 
-    /// Reads `\u` and four digits, or two of these for one letter.
+    /// Reads `\u` and four digits, or a surrogate pair.
     fn escaped(&mut self) -> Option<char> {
         let unit = |at: usize| {
             let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;

@@ -1,10 +1,10 @@
-//! `struct`: numbers and texts as the bytes that a format says.
+//! `struct`: packs numbers and strings into bytes by a format string.
 //!
 //! ```text
-//!   > <  which byte of a number comes first      b B  one byte           s   a text that ends with a 0
-//!   =    as the machine has it                   h H  two                cN  one of N bytes, c0: as many as the
-//!   !N   numbers lie at multiples of their size  i I  four, iN: N             number before it says
-//!   x    a byte that is left out                 l L  eight              f d  numbers with a fraction
+//!   > <  big or little endian                    b B  one byte           s   a zero-terminated string
+//!   =    native byte order                       h H  two                cN  one of N bytes, c0: as many as the
+//!   !N   align numbers to their size             i I  four, iN: N             number before it says
+//!   x    a padding byte                          l L  eight              f d  floating-point numbers
 //! ```
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
@@ -47,11 +47,11 @@ enum Kind {
     Signed,
     Unsigned,
     Float,
-    /// A text that ends with a 0.
+    /// A zero-terminated string.
     Text,
-    /// One of a length that is known.
+    /// A fixed-length string.
     Fixed,
-    /// Left out.
+    /// Padding.
     Gap,
 }
 
@@ -61,12 +61,12 @@ struct Part {
     kind: Kind,
     bytes: usize,
     is_little: bool,
-    /// Numbers lie at multiples of their size, or of this.
+    /// Numbers are aligned to their size, or to this.
     aligned: usize,
 }
 
 impl Part {
-    /// Returns how many bytes are left out before it, if it would lie at `at`.
+    /// Returns the padding needed before it at offset `at`.
     fn gap(&self, at: usize) -> usize {
         let is_number = matches!(self.kind, Kind::Signed | Kind::Unsigned | Kind::Float);
         let to = if is_number { self.bytes.min(self.aligned) } else { 1 };
@@ -186,7 +186,7 @@ fn unpack(
                 let why = "unfinished string in data";
                 (end.ok_or_else(|| raised(lua, why))?, 1)
             }
-            // The number before it says how long it is, and is no value.
+            // The preceding number is its length, and is not returned.
             Kind::Fixed if part.bytes == 0 => {
                 let len = values.pop_back().and_then(|len| word(&len));
                 let len = len.and_then(|len| str::from_utf8(&len).ok()?.parse().ok());

@@ -1,7 +1,7 @@
 //! Libraries of functions, as scripts: one that lists what a library registers, and one that calls a function of it.
 //!
-//! Both run the library's code first, so a function keeps nothing from call to call, at whichever leader. What they
-//! put before it takes the place of the line `#!lua name=...`: errors name the right lines.
+//! Both run the library's code first, so a function keeps no state between calls, on any leader. Their preamble
+//! replaces the `#!lua name=...` line, so errors have the right line numbers.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::data::script::{Script, Stage};
 use crate::limits;
 use crate::types::Value;
 
-/// Collects what the code behind it registers.
+/// Collects what the code after it registers.
 const BEFORE: &str = "local _registered = {} \
     rawset(redis, 'register_function', function(it, callback) \
         if type(it) ~= 'table' then it = { function_name = it, callback = callback } end \
@@ -107,7 +107,7 @@ fn function(listed: &Output) -> Result<Function, Failure> {
     Ok(Function { name: name.clone(), description: description.clone(), flags: flags.to_vec() })
 }
 
-/// Names are put into scripts, so they have nothing that Lua would read as code.
+/// Names are interpolated into scripts, so they must contain nothing that Lua reads as code.
 fn check_name(of: &str, name: &str) -> Result<(), Failure> {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_plain && (1..=limits::TEXT_BYTES_MAX).contains(&name.len()) {

@@ -1,20 +1,20 @@
-//! Runs the scripts of clients: Lua 5.1, and the libraries that Redis has for it.
+//! Runs client scripts: Lua 5.1 with Redis's libraries.
 //!
 //! ```text
-//!   run(script, stage)     one interpreter for each thread, which keeps the scripts that it has read
+//!   run(script, stage)     one interpreter per thread, which caches compiled scripts
 //!     prelude.lua          the globals of a script, new for each run
-//!     value                answers <--> Lua
+//!     value                replies <--> Lua
 //!     json, pack, layout   cjson, cmsgpack, struct
 //!     bits                 bit
-//!     pattern              string.find and its like
+//!     pattern              string.find and similar
 //! ```
 //!
-//! This is only done by leaders, before what the script did is in the log ([`crate::state::effects`]). So replicas need
-//! not agree on what Lua does: on the order of `pairs`, on when memory runs out, or on how long half a second is.
+//! Only leaders run scripts, before their effects are logged ([`crate::state::effects`]). So Lua need not be
+//! deterministic across replicas: not in the order of `pairs`, when memory runs out, or when the time limit hits.
 //!
 //! # Invariants
 //!
-//! 1. No script leaves anything to the next one.
+//! 1. No state carries over between scripts.
 //! 2. A script ends within [`limits::SCRIPT_TIME_MAX`], or soon after, whatever it catches.
 
 #![expect(
@@ -52,24 +52,24 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-/// What scripts are called in errors.
+/// A script's name in errors.
 const NAME: &str = "@user_script";
-/// What Lua says when it has none left.
+/// Lua's out-of-memory message.
 const NO_MEMORY: &str = "not enough memory";
-/// Functions of ours that may lie between an error and the script.
+/// Most native stack frames between an error and the script.
 const CALLED_DEPTH_MAX: usize = 8;
-/// Instructions between two looks at the clock.
+/// Instructions between clock checks.
 const INSTRUCTIONS: u32 = 200;
 /// Longest line that a script writes into the log, as in Redis.
 const LOGGED_BYTES_MAX: usize = 1_024;
-/// Scripts that an interpreter keeps ready to run.
+/// Compiled scripts cached per interpreter.
 const READY_MAX: usize = 500;
 
 thread_local! {
     static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
 }
 
-/// Runs a script on this stage, which is there again when it returns.
+/// Runs a script on this stage, and returns the stage with the result.
 pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, Stage) {
     if script.is_hash {
         return (Err(NO_SCRIPT.into()), stage);
@@ -87,12 +87,12 @@ pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, S
     })
 }
 
-/// Returns the SHA-1 of a text, as scripts are known by.
+/// Returns the SHA-1 that identifies a script.
 pub fn sha1(text: &[u8]) -> String {
     format!("{:x}", Sha1::digest(text))
 }
 
-/// Says what is wrong with a text that is no script.
+/// Checks that a script compiles.
 pub fn check(text: &[u8]) -> Result<(), Failure> {
     let read = Lua::new_with(StdLib::NONE, LuaOptions::default())
         .and_then(|lua| lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX).map(|_| lua))
@@ -100,13 +100,13 @@ pub fn check(text: &[u8]) -> Result<(), Failure> {
     ready(&read, text).map(drop)
 }
 
-/// What the functions that scripts call have in common.
+/// State shared by the functions that scripts call.
 #[derive(Debug)]
 struct Running {
     stage: RefCell<Stage>,
     budget: Cell<Budget>,
     is_over: Cell<bool>,
-    /// Whether answers come in the types of the protocol's third version.
+    /// Whether replies use RESP3 types.
     is_resp3: Cell<bool>,
     chance: Cell<Chance>,
 }
@@ -121,7 +121,7 @@ impl Running {
         self.budget.set(Budget::new(limits::SCRIPT_TIME_MAX));
     }
 
-    /// Ends the script if its time is up, or if it is making more than so many bytes outside of Lua's memory.
+    /// Aborts the script if its time is up, or if `bytes` allocated outside Lua exceed the limit.
     fn go_on(&self, bytes: usize) -> mlua::Result<()> {
         if limits::SCRIPT_MEMORY_BYTES_MAX < bytes {
             return Err(Error::MemoryError(NO_MEMORY.to_owned()));
@@ -136,12 +136,12 @@ impl Running {
     }
 }
 
-/// An allowance of this thread's processor time: a busy machine ends no script. Reading that time takes a system call, so
-/// the first millisecond is free, and it is read again only when the allowance could be spent.
+/// A budget of this thread's CPU time, so that a busy machine aborts no script. Reading CPU time takes a system call,
+/// so the first millisecond is free, and it is reread only when the budget could be spent.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     allowed: Duration,
-    /// The processor time at which it is spent, once that was read.
+    /// The CPU time at which it is spent, once measured.
     end: Option<Duration>,
     check_at: Instant,
 }
@@ -174,7 +174,7 @@ impl Budget {
 struct Interpreter {
     lua: Lua,
     running: Rc<Running>,
-    /// Runs a script that is ready.
+    /// Runs a compiled script.
     enter: Function,
     /// Scripts by the hash of their text.
     ready: BTreeMap<u64, Ready>,
@@ -187,7 +187,7 @@ struct Ready {
     only_reads: bool,
 }
 
-/// An error of `redis.call`: scripts catch it as it is, without a place in front.
+/// An error of `redis.call`: scripts catch it unchanged, without a location prefix.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Refused(String);
@@ -218,7 +218,7 @@ impl Interpreter {
         Ok(Self { lua, running, enter, ready: BTreeMap::new() })
     }
 
-    /// Whether so much was left behind that a new one is better.
+    /// Whether so much garbage remains that a new interpreter is better.
     fn is_spoilt(&self) -> bool {
         limits::SCRIPT_MEMORY_BYTES_MAX / 4 < self.lua.used_memory()
             && (self.lua.gc_collect().is_err()
@@ -240,7 +240,7 @@ impl Interpreter {
 
     fn enter(&mut self, script: &Script<'_>) -> Result<Output, Failure> {
         let chunk = self.find(script.text)?.chunk.clone();
-        // One by one: mlua holds on to some thousand values at once.
+        // One at a time: mlua can hold only a few thousand references at once.
         let list = |words: &[Bytes]| {
             let list = self.lua.create_table_with_capacity(words.len(), 0)?;
             for (place, word) in (1..).zip(words) {
@@ -265,7 +265,7 @@ impl Interpreter {
             Ok((_, Some(answer), _)) => answer.map_err(|why| Failure(why.into())),
             Ok((_, None, why)) => {
                 let why = why.as_string().map(mlua::LuaString::to_string_lossy).unwrap_or_default();
-                // Of this one Lua tells nobody on the way.
+                // Lua calls no error handler for this one.
                 let why = if why == NO_MEMORY { format!("ERR {why}") } else { why };
                 let hash = sha1(script.text);
                 Err(Failure(why.replacen("{script}", &hash, 1).into()))
@@ -281,7 +281,7 @@ impl Interpreter {
         }
     }
 
-    /// Returns a script that can be run.
+    /// Returns the compiled script.
     fn find(&mut self, text: &Bytes) -> Result<&Ready, Failure> {
         let hash = xxhash_rust::xxh3::xxh3_64(text);
         if self.ready.get(&hash).is_none_or(|ready| ready.text != text) {
@@ -301,12 +301,12 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Returns for how long this thread has run.
+/// Returns this thread's CPU time.
 fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// Reads a script. Returns also whether it says that it does not write.
+/// Compiles a script. Also returns whether it declares that it does not write.
 fn ready(lua: &Lua, text: &[u8]) -> Result<(Function, bool), Failure> {
     let (text, only_reads) = shebang(text)?;
     let chunk = lua.load(text).set_name(NAME).set_mode(ChunkMode::Text).into_function();
@@ -316,7 +316,7 @@ fn ready(lua: &Lua, text: &[u8]) -> Result<(Function, bool), Failure> {
     Ok((chunk, only_reads))
 }
 
-/// Reads a first line like `#!lua flags=no-writes`. The line itself stays, empty, for the numbers of the others.
+/// Parses a first line like `#!lua flags=no-writes`. It is left empty, to preserve the line numbers.
 fn shebang(text: &[u8]) -> Result<(&[u8], bool), Failure> {
     if !text.starts_with(b"#!") {
         return Ok((text, false));
@@ -418,7 +418,7 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     Ok(redis)
 }
 
-/// Carries out a command of a script.
+/// Executes a script's command.
 fn command(running: &Running, words: &MultiValue) -> Output {
     let failed = |why: &str| Output::Failed(why.to_owned());
     let Some(words) = words.iter().map(value::word).collect::<Option<Vec<_>>>() else {
@@ -472,13 +472,13 @@ fn random(lua: &Lua, running: &Running, bounds: &MultiValue) -> mlua::Result<f64
     Ok((drawn * (last - first + 1.0)).floor() + first)
 }
 
-/// Makes an error that says where the script is, as those of Lua do.
+/// Builds an error with the script's location, as Lua does.
 fn raised(lua: &Lua, why: &str) -> Error {
     let place = place(lua).map(|(source, line)| format!("{}:{line}: ", &source[1..]));
     Error::runtime(format!("{}{why}", place.unwrap_or_default()))
 }
 
-/// Returns the source and the line of the script that is at work, whatever it has called.
+/// Returns the running script's source and line, whatever it has called.
 fn place(lua: &Lua) -> Option<(String, usize)> {
     (1..=CALLED_DEPTH_MAX).find_map(|level| {
         let place = lua.inspect_stack(level, |debug| {
@@ -489,7 +489,7 @@ fn place(lua: &Lua) -> Option<(String, usize)> {
     })
 }
 
-/// Returns the words of an error, without what is added on the way.
+/// Returns an error's message, without added context.
 fn text_of(error: &Error) -> String {
     match error {
         Error::CallbackError { cause, .. } => text_of(cause),
@@ -515,15 +515,15 @@ fn caught(lua: &Lua, why: Value) -> mlua::Result<Value> {
     }
 }
 
-/// Returns an error without a place in the prelude: what a script passes to `pcall` is called from there, and in Redis
-/// from C, which is no place.
+/// Strips a prelude location from an error: a function passed to `pcall` is called from the prelude, but in Redis from
+/// C, which has no location.
 fn without_our_place(text: &[u8]) -> &[u8] {
     let Some(place) = text.strip_prefix(b"prelude:") else { return text };
     let digits = place.iter().take_while(|byte| byte.is_ascii_digit()).count();
     place[digits..].strip_prefix(b": ").unwrap_or(text)
 }
 
-/// Returns what the client of a script is answered that ends with an error. `{script}` stands for its hash.
+/// Returns the error reply for a failed script. `{script}` stands for its hash.
 fn failed(lua: &Lua, why: &Value) -> mlua::Result<mlua::LuaString> {
     let err = |table: &Table| table.raw_get::<Option<mlua::LuaString>>("err").ok().flatten();
     let text = match why {

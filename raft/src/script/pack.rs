@@ -1,4 +1,4 @@
-//! `cmsgpack`: MessagePack as scripts have it in Redis.
+//! `cmsgpack`: MessagePack, as in Redis scripts.
 
 use std::rc::Rc;
 
@@ -7,9 +7,9 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::{Running, raised};
 
-/// Tables in tables, at most. What lies deeper is packed as nil.
+/// Maximum table nesting. Deeper tables are packed as nil.
 const DEPTH_MAX: usize = 16;
-/// The same for what is unpacked: each takes some of the thread's stack.
+/// The same for unpacking: each level uses the thread's stack.
 const UNPACKED_DEPTH_MAX: usize = 128;
 const MISSING: &str = "Missing bytes in input.";
 const BAD: &str = "Bad data format in input.";
@@ -43,7 +43,7 @@ pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     Ok(library)
 }
 
-/// Returns up to `limit` values that lie at `offset`, and before them where the next one is: -1 at the end.
+/// Returns the next offset (-1 at the end), followed by up to `limit` values read from `offset`.
 fn some(lua: &Lua, text: &LuaString, limit: usize, offset: usize) -> mlua::Result<MultiValue> {
     let text = text.as_bytes();
     let Some(mut rest) = text.get(offset..) else {
@@ -59,8 +59,8 @@ fn some(lua: &Lua, text: &LuaString, limit: usize, offset: usize) -> mlua::Resul
     Ok(values)
 }
 
-/// Appends a mark and behind it a length, or a number, in as few bytes as it takes: in the first of these forms
-/// that has room, each twice as wide as the one before.
+/// Appends a marker and a length or number in its shortest form: the first of these forms that fits, each twice
+/// as wide as the one before.
 fn put_count(count: u64, marks: &[(u8, u32)], out: &mut Vec<u8>) {
     let fits = |(_, bytes): &&(u8, u32)| *bytes == 8 || count >> (8 * bytes) == 0;
     let (mark, bytes) = marks.iter().find(fits).expect("what is in memory has a length of 32 bits");
@@ -69,7 +69,7 @@ fn put_count(count: u64, marks: &[(u8, u32)], out: &mut Vec<u8>) {
 }
 
 fn put(running: &Running, value: &Value, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
-    // A table that is in many others is packed as often.
+    // A shared table is packed once per reference.
     running.go_on(out.len())?;
     let short = |len: usize, mark: u8, below: u8| {
         u8::try_from(len).ok().filter(|len| *len < below).map(|len| mark | len)
@@ -88,7 +88,7 @@ fn put(running: &Running, value: &Value, out: &mut Vec<u8>, depth: usize) -> mlu
         }
         Value::Table(table) if depth < DEPTH_MAX => {
             let pairs = table.pairs::<Value, Value>().collect::<mlua::Result<Vec<_>>>()?;
-            // An array has the places from 1 to its length, and nothing else.
+            // An array has exactly the indexes from 1 to its length.
             let is_place =
                 |name: &Value| name.as_usize().is_some_and(|it| (1..=pairs.len()).contains(&it));
             if pairs.iter().all(|(name, _)| is_place(name)) {

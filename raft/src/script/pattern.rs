@@ -1,7 +1,7 @@
-//! Patterns, as `string.find` and its like have them.
+//! Lua patterns, for `string.find` and similar.
 //!
-//! Lua's own matcher tries one way after another without a look at the clock, and goes as deep as a pattern is long: a
-//! short one can take years, and a long one the whole stack. This one finds the same, within bounds.
+//! Lua's own matcher backtracks without a time limit, and recurses as deep as the pattern is long: a short pattern can
+//! take years, and a long one can overflow the stack. This one finds the same matches, within limits.
 
 use std::rc::Rc;
 
@@ -9,16 +9,16 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::{Running, raised};
 
-/// Parts of a pattern that one may capture.
+/// Most captures in a pattern.
 const CAPTURES_MAX: usize = 32;
-/// Attempts within attempts, as in later versions of Lua.
+/// Maximum recursion depth, as in later versions of Lua.
 const DEPTH_MAX: usize = 200;
-/// Steps between two looks at the clock.
+/// Steps between clock checks.
 const STEPS: usize = 10_000;
 /// A pattern without any of these is a plain text.
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
-/// Adds the functions that the prelude makes those of `string` from.
+/// Adds the natives from which the prelude builds the `string` functions.
 pub(super) fn add_to(native: &Table, lua: &Lua, running: &Rc<Running>) -> mlua::Result<()> {
     for (name, is_find) in [("find", true), ("match", false)] {
         let running = Rc::clone(running);
@@ -51,7 +51,7 @@ pub(super) fn add_to(native: &Table, lua: &Lua, running: &Rc<Running>) -> mlua::
         native.set(name, lua.create_function(find)?)?;
     }
     let running = Rc::clone(running);
-    // Where the next match is, and what it captured: everything, if the pattern does not say what.
+    // The next match and its captures: the whole match, if the pattern has none.
     let seek =
         move |lua: &Lua,
               (text, pattern, from, is_anchored): (LuaString, LuaString, usize, bool)| {
@@ -70,14 +70,14 @@ pub(super) fn add_to(native: &Table, lua: &Lua, running: &Rc<Running>) -> mlua::
     native.set("seek", lua.create_function(seek)?)
 }
 
-/// Returns where to begin: places count from 1, or from the end if they are negative.
+/// Returns the start offset: positions count from 1, or from the end if negative.
 fn start(from: i64, len: usize) -> usize {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from = if from < 0 { from.saturating_add(len) } else { from - 1 };
     usize::try_from(from.clamp(0, len)).unwrap_or(0)
 }
 
-/// Returns where something is, as Lua counts.
+/// Returns a range as Lua positions.
 fn place(first: usize, end: usize) -> MultiValue {
     [first + 1, end].map(|it| Value::Number(it as f64)).into_iter().collect()
 }
@@ -96,10 +96,10 @@ struct Capture {
 
 #[derive(Clone, Copy, Debug)]
 enum End {
-    /// It is still to come.
+    /// Not closed yet.
     Open,
     At(usize),
-    /// Only the place is wanted.
+    /// A position capture.
     None,
 }
 
@@ -136,7 +136,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Returns what was captured: the whole match, if the pattern does not say what.
+    /// Returns the captures: the whole match, if the pattern has none.
     fn captured(&self, first: usize, end: usize) -> mlua::Result<MultiValue> {
         let part = |first, end| Ok(Value::String(self.lua.create_string(&self.text[first..end])?));
         if self.captures.is_empty() {
@@ -159,7 +159,7 @@ impl<'a> Matcher<'a> {
         self.pattern.get(place).copied().unwrap_or(0)
     }
 
-    /// Counts steps, of which a script has only time for so many.
+    /// Counts steps against the script's time limit.
     fn walk(&mut self, steps: usize) -> mlua::Result<()> {
         self.steps += steps;
         if self.steps < STEPS {
@@ -231,7 +231,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Repeats an item as often as it fits, and then less and less often.
+    /// Repeats an item greedily, then backtracks.
     fn most(&mut self, s: usize, p: usize, end: usize) -> Matched {
         let mut last = s;
         while self.fits(last, p, end) {
@@ -246,7 +246,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Repeats an item as seldom as it can.
+    /// Repeats an item lazily.
     fn least(&mut self, mut s: usize, p: usize, end: usize) -> Matched {
         loop {
             if let Some(matched) = self.attempt(s, end + 1)? {
@@ -282,7 +282,7 @@ impl<'a> Matcher<'a> {
         Ok(matched)
     }
 
-    /// Matches what was captured before once more.
+    /// Matches a back-reference.
     fn same(&mut self, s: usize, digit: u8) -> Matched {
         let capture = digit.checked_sub(b'1').and_then(|it| self.captures.get(usize::from(it)));
         let (first, end) = match capture.copied() {
@@ -322,7 +322,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Returns where the item of the pattern ends that begins at `p`.
+    /// Returns the end of the pattern item that starts at `p`.
     fn item_end(&self, p: usize) -> mlua::Result<usize> {
         match (self.at(p), self.at(p + 1)) {
             (b'%', 0) => Err(self.bad("malformed pattern (ends with '%')")),
@@ -330,7 +330,7 @@ impl<'a> Matcher<'a> {
             (b'[', next) => {
                 let mut at = p + 1 + usize::from(next == b'^');
                 loop {
-                    // A bracket that comes first is one of the set.
+                    // A leading bracket is a member of the set.
                     at += match (self.at(at), self.at(at + 1)) {
                         (0, _) => return Err(self.bad("malformed pattern (missing ']')")),
                         (b'%', 1..) => 2,

@@ -125,7 +125,7 @@ fn errors_say_where() {
         "ERR Write commands are not allowed from read-only scripts.",
     );
     check("return select(2, pcall(error, 'a', 0))", "a");
-    // Called from C, as Redis does, it is in no place.
+    // Called from C, as in Redis, it has no location.
     check("return select(2, pcall(error, 'a'))", "a");
     check("return select(2, pcall(function() error('a') end))", "user_script:1: a");
     check(
@@ -134,7 +134,7 @@ fn errors_say_where() {
     );
 }
 
-/// Who asks must know which it was: the one has changed nothing.
+/// The caller must be able to tell them apart: a raised error has changed nothing.
 #[test]
 fn errors_that_end_a_script_are_not_those_it_returns() {
     assert!(matches!(answer("return redis.error_reply('MY a')"), Output::Error(_)));
@@ -160,7 +160,7 @@ fn places_that_are_found_are_stored() {
     );
 }
 
-/// Who gets the answer publishes them: what a script did is in the log by then.
+/// The reply's receiver publishes them, by which time the script's effects are in the log.
 #[test]
 fn messages_of_scripts_come_with_the_answer() {
     let (channel, payload) = (Bytes::from("c"), Bytes::from("m"));
@@ -211,7 +211,7 @@ fn endless_scripts_end() {
     check("local f = coroutine.wrap(function() while true do end end) f()", over);
     let why = answer("local s = 'x' while true do s = s .. s end");
     assert!(matches!(&why, Output::Failed(why) if why.contains("not enough memory")), "{why:?}");
-    // A pattern that Lua's own matcher would still be at when the sun has gone out.
+    // A pattern on which Lua's own matcher would practically never finish.
     check("return ('a'):rep(99):find(('a-'):rep(30) .. 'b')", over);
     check("return ('x'):rep(1e6):match(('x?'):rep(1e6))", "ERR user_script:1: pattern too complex");
     check("return 'and others run'", "and others run");
@@ -221,7 +221,7 @@ fn endless_scripts_end() {
 fn scripts_take_only_so_much_memory() {
     let is_refused = |text: &str, why: &str| {
         let answer = answer(text);
-        // A slow machine has no time for so much.
+        // A slow machine times out first.
         let is_expected = |it: &str| it.contains(why) || it.contains("ran for more than");
         assert!(matches!(&answer, Output::Failed(it) if is_expected(it)), "{text}: {answer:?}");
     };
@@ -248,7 +248,7 @@ fn scripts_take_only_so_much_memory() {
     check("return 'and others run'", "and others run");
 }
 
-/// Lua's own functions say what is right.
+/// Lua's own functions are the reference.
 const SAME_AS_LUA: &str = "
     local s, p, by = ...
     local function all(...) return select('#', ...) .. ':' .. table.concat({...}, ',') end
@@ -322,7 +322,7 @@ fn numbers_have_bits_and_layouts() {
     check("return struct.size('!4 b i d')", "Integer(16)");
 }
 
-/// A value as a text of Lua, without what JSON or MessagePack do not keep.
+/// A value as Lua source, limited to what JSON and MessagePack preserve.
 fn value() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         any::<i32>().prop_map(|number| number.to_string()),
@@ -392,7 +392,7 @@ proptest! {
         prop_assert_eq!(answer(&text), Output::List(vec![Output::Integer(1); 2]));
     }
 
-    /// What is no JSON and no MessagePack gives an error, and no panic.
+    /// Invalid JSON or MessagePack gives an error, not a panic.
     #[test]
     fn anything_can_be_unpacked(bytes in proptest::collection::vec(any::<u8>(), 0..30), json in "[\\[\\]{}:,\"0-9a-eu\\\\ .-]{0,20}") {
         let bytes: String = bytes.iter().map(|byte| format!("\\{byte:03}")).collect();
@@ -410,7 +410,7 @@ proptest! {
             .expect("it catches all errors");
         let script = format!("return (function(...) {SAME_AS_LUA} end)(ARGV[1], ARGV[2], ARGV[3])");
         let found = apply(&mut state(), eval(&script, &["0", &text, &pattern, &by]));
-        // Lua notices some mistakes only if it needs what they are about.
+        // Lua detects some pattern errors only when matching reaches them.
         let Output::Bytes(found) = found else { panic!("{found:?}") };
         let are_wrong = [expected.as_bytes(), &found].map(|it| it.starts_with(b"error"));
         prop_assert!(are_wrong == [true; 2] || found == expected, "{found:?}, not {expected}");

@@ -1,4 +1,4 @@
-//! Answers as Lua has them, and back: as Redis documents it.
+//! Conversion between replies and Lua values, as Redis documents it.
 
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
@@ -8,7 +8,7 @@ use crate::command::call::{DEPTH_MAX, Output};
 use crate::data::number::shown;
 use crate::limits;
 
-/// Returns what a script sees of an answer, in the types of either version of the protocol.
+/// Converts a reply to a Lua value, with RESP2 or RESP3 types.
 pub(super) fn to_lua(lua: &Lua, output: &Output, is_resp3: bool) -> mlua::Result<Value> {
     let field =
         |name: &str, value: Value| Ok(Value::Table(lua.create_table_from([(name, value)])?));
@@ -61,12 +61,12 @@ pub(super) fn to_lua(lua: &Lua, output: &Output, is_resp3: bool) -> mlua::Result
     }
 }
 
-/// Returns what a client is told of what a script returns.
+/// Converts a script's return value to a reply.
 pub(super) fn to_output(value: &Value, running: &Running) -> Result<Output, String> {
     Answer { running, bytes_left: limits::ANSWER_BYTES_MAX }.of(value, DEPTH_MAX)
 }
 
-/// An answer in the making. A table that is in many others takes room as often.
+/// A reply being built. A shared table is counted once per reference.
 struct Answer<'a> {
     running: &'a Running,
     bytes_left: usize,
@@ -148,7 +148,7 @@ pub(super) fn number(value: &Value) -> Option<f64> {
     }
 }
 
-/// Returns a word of a command: a text or a number.
+/// Returns a command argument: a string or a number.
 pub(super) fn word(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
@@ -158,7 +158,7 @@ pub(super) fn word(value: &Value) -> Option<Bytes> {
     }
 }
 
-/// Returns the same for who wants to keep nothing.
+/// The same, for callers that do not keep it.
 pub(super) fn bytes(value: &Value) -> Option<Vec<u8>> {
     word(value).map(Vec::from)
 }
