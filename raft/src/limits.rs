@@ -17,11 +17,11 @@ pub const SUBSCRIPTIONS_BYTES_EACH: usize = 64 << 20;
 pub const PATTERNS_MAX: usize = 10_000;
 /// Most patterns that one client subscribes to.
 pub const PATTERNS_EACH: usize = 1_000;
-/// Most bytes of messages that one subscriber has not taken yet, as in Redis.
+/// Most bytes of unread messages per subscriber, as in Redis.
 pub const UNREAD_BYTES_MAX: usize = 32 << 20;
 /// Most bytes of messages that wait for subscribers and other nodes.
 pub const MESSAGES_BYTES_MAX: usize = 128 << 20;
-/// Bytes of messages that wait to be sent to another node, past which publishers wait.
+/// Bytes of messages queued for another node at which publishers get back-pressure.
 pub const RELAYED_BYTES_MAX: usize = 16 << 20;
 /// Longest time to live: a hundred years.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3600 * 1000;
@@ -36,11 +36,11 @@ pub const TRANSACTION_ITEMS_MAX: usize = 1_000;
 pub const TRANSACTION_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 10);
 /// Most keys that one entry deletes for their prefix.
 pub const DELETED_PER_ENTRY_MAX: usize = 256;
-/// Most calls that are carried out with nothing between them.
+/// Most calls executed atomically in one batch.
 pub const BATCH_CALLS_MAX: usize = 1_024;
 /// Most writes of a script. They are in its entry, one by one.
 pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
-/// Most bytes that these writes answer, to the script alone. It is written into each entry: replicas of different
+/// Most reply bytes of these writes, which only the script sees. It is written into each entry: replicas of different
 /// versions must agree on it.
 pub const SCRIPT_ANSWERS_BYTES_MAX: usize = 64 << 20;
 /// Longest time that a script runs. Writes to its shard wait meanwhile.
@@ -49,27 +49,27 @@ pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
 /// Most memory that its values take.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 64 << 20;
-/// Most bytes of scripts that a node remembers, for clients that send their hash; the oldest go first.
+/// Most bytes of scripts that a node caches, for clients that send their hash; the oldest go first.
 pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
-/// Most words of a call that a client sends. Entries may have more: 65,535.
+/// Most arguments of a client's call. Entries may have more: 65,535.
 pub const CALL_WORDS_MAX: usize = 1 << 14;
-/// Most bytes that a call answers. It is written into each entry: replicas of different versions must agree on it.
+/// Most bytes of a call's reply. It is written into each entry: replicas of different versions must agree on it.
 pub const ANSWER_BYTES_MAX: usize = STRETCH_BYTES_MAX;
-/// Most items of collections that a call looks at: the shard does nothing else meanwhile. It is written into each
-/// entry, too.
+/// Most collection items that a call visits: the shard does nothing else meanwhile. It is written into each entry,
+/// too.
 pub const LOOKS_MAX: usize = 1 << 20;
-/// Most items that the calls of a read look at where they hold others up: a millisecond or two. A call that needs more
-/// by itself is carried out on a view of the state, by a thread of its own.
+/// Most items that a read's calls visit while blocking others: a millisecond or two. A call that needs more by itself
+/// runs on a view of the state, on a thread of its own.
 pub const QUICK_LOOKS_MAX: usize = 1 << 13;
 /// Most such long reads of a node at the same time.
 pub const LONG_READS_MAX: usize = 2;
 /// Most keys in one page of a list.
 pub const PAGE_KEYS_MAX: usize = 1_000;
-/// Bytes of keys and values in one page past which it ends, and of JSON that it takes at most.
+/// Bytes of keys and values at which a page ends, and the maximum size of its JSON.
 pub const PAGE_BYTES_MAX: usize = 8 << 20;
 /// Most of these bytes that come from one shard: with the last key and value they fit a frame.
 pub const STRETCH_BYTES_MAX: usize = 4 << 20;
-/// Most keys that a scan of a shard looks at, also where it passes them over.
+/// Most keys that a scan of a shard visits, including skipped ones.
 pub const SCAN_LOOKS_MAX: usize = 8_192;
 /// Most items of one request about many keys.
 pub const BATCH_ITEMS_MAX: usize = 1_000;
@@ -79,20 +79,20 @@ pub const IMPORT_WINDOW_KEYS_MAX: usize = 2_048;
 pub const IMPORT_WINDOW_BYTES_MAX: usize = 4 << 20;
 /// Longest line of an import: the largest key and value, should each byte take six in JSON.
 pub const IMPORT_LINE_BYTES_MAX: usize = 8 << 20;
-/// Most bytes of values that one transaction finds. It is written into each: replicas of different
-/// versions must agree on it.
+/// Most bytes of values that one transaction reads. It is written into each: replicas of different versions must agree
+/// on it.
 pub const TRANSACTION_FOUND_BYTES_MAX: u32 = 2 << 20;
 /// Most expired keys that one entry removes, so that no entry stalls the log. It is written into
 /// each entry: replicas of different versions must agree on it.
 pub const EXPIRED_PER_ENTRY_MAX: u32 = 256;
-/// Most keys that one entry removes to make room: as many as the smallest that the largest entry takes the place
-/// of. It is written into each entry, too.
+/// Most keys that one entry evicts: as many of the smallest keys as the largest entry displaces. It is written into
+/// each entry, too.
 pub const EVICTED_PER_ENTRY_MAX: u32 = 1 << 14;
-/// Most reads that one entry tells of.
+/// Most reads that one entry records.
 pub const READS_PER_ENTRY_MAX: usize = 4_096;
-/// Shortest time between two entries of a shard that tell of reads.
+/// Shortest time between two entries of a shard that record reads.
 pub const READS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Time between two looks at how full a node is.
+/// Interval between checks of a node's memory usage.
 pub const ROOM_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Most namespaces of a cluster. Entries name one by a byte.
 pub const NAMESPACES_MAX: usize = 64;
@@ -106,13 +106,13 @@ pub const PROPOSALS_INFLIGHT_BYTES_MAX: usize = 64 << 20;
 /// Longest time that a shard with commands waits for clients that were just answered, so that their next
 /// commands share its entry.
 pub const ROUND_WAIT_MAX: Duration = Duration::from_millis(2);
-/// It waits no longer than this part of what the last entry took, as exactly as a timer of milliseconds can tell.
+/// It waits at most 1/N of the last entry's latency, within the precision of a millisecond timer.
 pub const ROUND_WAIT_PART: u32 = 4;
 /// Most linearizable reads of a shard that wait for their confirmation.
 pub const READS_WAITING_MAX: usize = 8_192;
-/// Most requests at a node that wait for a key to change: each has a connection, and others must find one.
+/// Most requests at a node that wait for a key to change: each holds a connection, and others need some too.
 pub const KEY_WAITS_MAX: usize = 1_024;
-/// Longest that one who misses a key may take to fetch it.
+/// Longest lease for fetching a missing key.
 pub const LEASE_MS_MAX: u64 = 3_600_000;
 /// Longest wait for a key to change.
 pub const KEY_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -143,7 +143,7 @@ pub const WATCH_STALENESS_MAX: Duration = Duration::from_secs(5);
 pub const NOTIFY_SETTING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shortest time between two warnings that keyspace notifications of a shard were lost.
 pub const NOTIFY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Most event streams over HTTP at a node: each has a connection, and other requests must find one.
+/// Most event streams over HTTP at a node: each holds a connection, and other requests need some too.
 pub const EVENT_STREAMS_MAX: usize = 1_024;
 /// Time without messages after which a subscriber over HTTP gets a ping, so that proxies keep its connection.
 pub const SUBSCRIBER_PING_INTERVAL: Duration = Duration::from_secs(15);
@@ -154,7 +154,7 @@ pub const EVENT_CHUNK_BYTES: usize = 16 << 10;
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 /// Most bytes of entries in one AppendEntries request, unless a single entry is larger.
 pub const APPEND_BYTES_MAX: usize = 256 << 10;
-/// Most frames that wait for their answer on one connection.
+/// Most frames awaiting a reply on one connection.
 pub const FRAMES_INFLIGHT_MAX: usize = 4_096;
 /// Most bytes that wait to be sent on one connection.
 pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -162,7 +162,7 @@ pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Most accepted peer connections that have not completed their handshake.
 pub const HANDSHAKES_INFLIGHT_MAX: usize = 64;
-/// Shortest token that clients and peers share: what cannot be guessed.
+/// Shortest token that clients and peers share: long enough not to be guessed.
 pub const TOKEN_BYTES_MIN: usize = 16;
 /// Longest such token.
 pub const TOKEN_BYTES_MAX: usize = 1 << 10;
@@ -182,7 +182,7 @@ pub const LIBRARY_FUNCTIONS_MAX: usize = 1_000;
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 /// Most accepted peer connections.
 pub const CONNECTIONS_MAX: usize = 4 * NODES_MAX + HANDSHAKES_INFLIGHT_MAX;
-/// Files that connections of clients leave to the log, to snapshots and to the connections between nodes.
+/// File descriptors reserved for the log, snapshots and peer connections, which clients cannot use.
 pub const FILES_RESERVED: u64 = 512;
 /// Shortest pause before a peer is dialled again.
 pub const REDIAL_MIN: Duration = Duration::from_millis(50);
@@ -190,28 +190,26 @@ pub const REDIAL_MIN: Duration = Duration::from_millis(50);
 pub const REDIAL_MAX: Duration = Duration::from_secs(2);
 /// Time between the exchanges of clocks and sequences on a connection.
 pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// Exchanges of which the quickest tells how far away a peer is: the others may have had to wait.
+/// Exchanges whose minimum gives a peer's round-trip time: the others may have been queued.
 pub const ROUND_TRIPS_KEPT: usize = 5;
-/// Silence after which a connection is given up for dead.
+/// Silence after which a connection is considered dead.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Longest text in a message between nodes: an address, or a sentence that says what is wrong.
 pub const TEXT_BYTES_MAX: usize = 1 << 10;
 /// Longest name of a zone: that of a label's value in Kubernetes, where such names often come from.
 pub const ZONE_BYTES_MAX: usize = 63;
-/// Most AppendEntries requests of one replication stream that wait for their answer.
+/// Most AppendEntries requests of one replication stream awaiting a reply.
 pub const APPENDS_INFLIGHT_MAX: usize = 64;
 /// Most bytes of such requests, unless a single one is larger.
 pub const APPENDS_INFLIGHT_BYTES_MAX: usize = 8 << 20;
-/// How long entries may be on their way to a follower because of others before them: where it takes
-/// longer, fewer are sent at once.
+/// How long entries for a follower may queue behind earlier ones: beyond that, fewer are sent at once.
 pub const APPENDS_DELAY_MAX: Duration = Duration::from_secs(1);
-/// Longest time for which a leader keeps to itself that an entry is committed, in case another one
-/// leaves meanwhile and tells the followers.
+/// Longest time that a leader holds back a new commit index, in case the next entry can carry it to the followers.
 pub const COMMIT_HOLD: Duration = Duration::from_millis(5);
-/// How long a follower may take to store entries before the stream that sent them starts anew. Longer
-/// than [`PEER_SILENCE_MAX`]: most often the connection tells before.
+/// How long a follower may take to store entries before the stream that sent them restarts. Longer than
+/// [`PEER_SILENCE_MAX`]: the connection usually fails first.
 pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most chunks of one snapshot that wait for their answer.
+/// Most chunks of one snapshot awaiting a reply.
 pub const CHUNKS_INFLIGHT_MAX: usize = 8;
 /// How long a peer may take to store a chunk of a snapshot.
 pub const CHUNK_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -230,15 +228,14 @@ pub const REPLICAS_MIN: u32 = 3;
 /// Replicas of each shard of a new cluster, by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
 
-/// How long a node must have been connected without a break before it is preferred as a leader, and
-/// how long a leader leads before it looks for a better one: no decision is based on a moment.
+/// How long a node must have been connected without a break before it is preferred as a leader, and how long a leader
+/// leads before it looks for a better one: this avoids flapping.
 pub const LEADER_STABLE_MIN: Duration = Duration::from_secs(5);
-/// Time between two looks at who should lead what.
+/// Interval between leader balancing checks.
 pub const LEADER_LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Most entries that a follower may lack and still be asked to lead: it gets them first, and until
-/// then nobody can write.
+/// Most entries that a transfer's target may lag: it must catch up first, and writes are blocked until then.
 pub const TRANSFER_LAG_ENTRIES_MAX: u64 = 64;
-/// Most transfers of one shard within [`TRANSFERS_WINDOW`], those that an operator asks for aside.
+/// Most transfers of one shard within [`TRANSFERS_WINDOW`], excluding those requested by an operator.
 pub const TRANSFERS_MAX: usize = 2;
 /// The time in which they are counted.
 pub const TRANSFERS_WINDOW: Duration = Duration::from_secs(60);
@@ -249,34 +246,34 @@ pub const MOVES_KEPT_MAX: usize = 1_024;
 /// Transfers of one shard that it remembers.
 pub const MOVES_KEPT_PER_SHARD: usize = 4;
 
-/// Shards whose members change at the same time, at most: more would cost clients their latency.
+/// Most concurrent membership changes: more would hurt client latency.
 pub const MEMBERSHIP_CHANGES_MAX: usize = 2;
 /// Most decisions that a plan looks ahead.
 pub const PLAN_STEPS_MAX: usize = 8 * (SHARDS_MAX as usize + 1);
 /// Operations that the cluster's map remembers after their end. It is written into each entry that
 /// begins one: replicas of different versions must agree on it.
 pub const OPERATIONS_KEPT_MAX: u16 = 100;
-/// How long a node that is to join, or to get a replica, may be silent before that is given up.
+/// How long a node that is to join, or to get a replica, may be unresponsive before that is aborted.
 pub const NEW_NODE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Most bytes in one write to the log: one batch of queued records.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Most records that wait for the log's writer.
 pub const LOG_QUEUE_MAX: usize = 16_384;
-/// How old what the log knows of the room on its disk may be. One segment is in reserve meanwhile.
+/// Maximum age of the log's cached free disk space. One segment is in reserve meanwhile.
 pub const DISK_SPACE_AGE_MAX: Duration = Duration::from_millis(10);
-/// Time until a disk that refused a new segment, though it seemed to have room, is asked again.
+/// Retry interval after a disk refused a new segment although it seemed to have space.
 pub const SEGMENT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Time until a write of the log that the disk refused is tried again.
 pub const LOG_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Time until a directory that could not be opened, for want of a descriptor, is tried again.
+/// Retry interval for opening a directory when out of file descriptors.
 pub const DESCRIPTOR_WAIT: Duration = Duration::from_millis(10);
 /// A disk that can hold fewer new files than this is full: a snapshot has several.
 pub const FILES_FREE_MIN: u64 = 32;
-/// Bytes of disk that a node keeps for its next start, which may find the disk full, besides the room that
-/// reading the largest snapshot takes: it writes the identity anew.
+/// Disk bytes reserved for a node's next start, which rewrites the identity and may find the disk full; in addition to
+/// the space needed to read the largest snapshot.
 pub const START_RESERVE_BYTES: usize = 2 << 20;
-/// Time until a node that has started sees to that again, and then until it tries again.
+/// Delay until a started node restores that reserve, and the retry interval.
 pub const START_RESERVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Bytes of one log segment, by default.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
@@ -295,23 +292,23 @@ pub const LOG_BYTES_PER_DATA: u64 = 3;
 pub const LOG_REPLAY_BYTES_MAX: u64 = 10 * (32 << 20);
 /// Segments kept for reuse when they are no longer needed; more are deleted. One is the reserve.
 pub const SEGMENTS_FREE_MAX: usize = 2;
-/// Of a long log more are kept, for its length comes and goes with snapshots: one for so many in use.
+/// A long log keeps more, as its length varies with snapshots: one for every N in use.
 pub const SEGMENTS_FREE_PART: usize = 4;
 /// Snapshots that a starting node loads at the same time. Each needs a copy on disk and sled's cache meanwhile.
 pub const SNAPSHOT_LOADS_MAX: u8 = 2;
 /// Bytes of a new segment that are filled with zeros between two batches.
 pub const SEGMENT_FILL_BYTES: usize = 1 << 20;
-/// The part of the log's memory that leaders leave to followers: one in so many.
+/// Leaders leave 1/N of the log's memory to followers.
 pub const LOG_FOLLOWER_PART: u64 = 8;
-/// The part of the log's bound before which no shard is asked to snapshot: one in so many.
+/// No shard is asked to snapshot before the log reaches 1/N of its limit.
 pub const LOG_SNAPSHOT_PART: u64 = 3;
-/// The part of the log's memory that entries may keep which are on disk: one in so many.
+/// Entries already on disk may keep 1/N of the log's memory.
 pub const LOG_KEPT_PART: u64 = 3;
-/// How long after a sync the log's writer leaves what nobody waits for, so that it goes with the next entries.
+/// How long after a sync the log's writer defers records that nothing waits for, to batch them with the next entries.
 pub const LOG_LINGER: Duration = Duration::from_millis(5);
-/// Most appends whose entries memory keeps, once they are on disk.
+/// Most appends whose entries stay in memory once they are on disk.
 pub const LOG_APPENDS_KEPT: usize = 1 << 16;
-/// Bytes of a segment in which the entries of a shard are found by one place, and by reading on.
+/// Bytes of a segment covered by one index position; a shard's entries within are found by scanning.
 pub const LOG_STRETCH_BYTES: u64 = 256 << 10;
 /// Bytes of entries that a start applies at a time, unless a single one is larger.
 pub const REPLAY_BYTES: u64 = 1 << 20;
@@ -319,8 +316,8 @@ pub const REPLAY_BYTES: u64 = 1 << 20;
 pub const LOG_READ_AHEAD_BYTES: usize = 64 << 10;
 /// Most readers of old entries at the same time. Each has a batch in memory.
 pub const LOG_READERS_MAX: usize = 4;
-/// The part of a segment that a quiet shard's entries may take and still be written again, to
-/// free the oldest segment, instead of waiting for a snapshot: one in so many.
+/// A quiet shard's entries that take up to 1/N of a segment are rewritten to free the oldest segment, instead of
+/// waiting for a snapshot.
 pub const LOG_REPLACE_PART: u64 = 16;
 /// Most bytes of log entries in memory, over all shards, by default.
 pub const LOG_MEMORY_BYTES_DEFAULT: u64 = 192 << 20;
@@ -340,35 +337,34 @@ pub const SLED_ROW_BYTES: usize = 4 << 10;
 /// Bytes that are copied at once when a snapshot is opened or sealed. The disk has each piece before
 /// the next one is copied, so the log's syncs wait for one at most.
 pub const SNAPSHOT_COPY_BYTES: usize = 1 << 20;
-/// Most bytes of a removed directory that the file system gets back at once.
+/// Most bytes of a removed directory that are freed at once.
 pub const FREED_BYTES_MAX: u64 = 4 << 20;
-/// Snapshots that a shard keeps on disk: the newest and the one to fall back to. A test holds the
-/// code to it.
+/// Snapshots that a shard keeps on disk: the newest and the one to fall back to. A test enforces it.
 pub const SNAPSHOTS_KEPT: usize = 2;
 
-/// Most askers that wait for a snapshot of a shard.
+/// Most requesters waiting for a snapshot of a shard.
 pub const SNAPSHOT_ASKERS_MAX: usize = 8;
 
-/// How long a node may take to answer a step of founding a cluster.
+/// How long a node may take to reply to a bootstrap step.
 pub const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two announcements of a node's new addresses, at first.
 pub const ANNOUNCE_RETRY_MIN: Duration = Duration::from_secs(1);
 /// Longest such time.
 pub const ANNOUNCE_RETRY_MAX: Duration = Duration::from_secs(60);
-/// Bytes on their way in one direction of a simulated connection.
+/// Bytes in flight in one direction of a simulated connection.
 pub const SIM_PIPE_BYTES: usize = 256 << 10;
 /// Longest piece in which they arrive.
 pub const SIM_SEGMENT_BYTES: usize = 16 << 10;
 /// Most simulated connections that wait to be accepted.
 pub const SIM_BACKLOG_MAX: usize = 256;
 
-/// Longest time that a request may ask for.
+/// Longest timeout that a request may set.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Time for a write that names none.
+/// Default timeout of a write.
 pub const WRITE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// Time for planning a change of the cluster's members, and beginning it, that names none.
+/// Default timeout for planning and starting a change of the cluster's members.
 pub const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
-/// Time for a read that names none.
+/// Default timeout of a read.
 pub const READ_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(USERS_BYTES_MAX < TRANSACTION_BYTES_MAX);

@@ -1,8 +1,8 @@
-//! The words of the domain: ids, units and positions, each with one meaning.
+//! Domain types: ids, units and positions, each with one meaning.
 //!
-//! Every id and every unit is a type of its own, so that a shard is never taken for a node and
-//! milliseconds never for seconds. Each prints itself short (`n1`, `s3`, `7@5.2`), which makes
-//! log lines and test scripts readable for free.
+//! Every id and unit is a distinct type, so that a shard cannot be mistaken for a node, or
+//! milliseconds for seconds. Each has a short display form (`n1`, `s3`, `7@5.2`), which keeps log
+//! lines and test scripts readable.
 
 use std::fmt;
 
@@ -18,10 +18,10 @@ pub struct NodeId(pub u32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);
 
-/// One Raft group: a shard and the attempt at founding it.
+/// One Raft group: a shard and its bootstrap attempt.
 ///
-/// A group that could not be founded is given up and founded anew under the next attempt; the
-/// number keeps what is left of the earlier one from being taken for this one.
+/// A group that fails to bootstrap is abandoned and recreated with the next attempt number, which
+/// keeps leftovers of the earlier one from being mistaken for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId {
     /// The shard that the group keeps.
@@ -32,8 +32,8 @@ pub struct GroupId {
 
 /// One node's copy of one shard, allocated once: `node id << 32 | counter`.
 ///
-/// A replica that left its group and comes back with an empty log must be a stranger to it, so
-/// this, and never the bare node id, is what Raft votes with.
+/// A replica that left its group and returns with an empty log must count as a new member, so Raft
+/// votes with this, never with the bare node id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(pub u64);
 
@@ -61,7 +61,7 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
-/// What an operator asked of the cluster, named by the version of its map that began it.
+/// An operator's request, identified by the map version that started it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u64);
 
@@ -79,11 +79,11 @@ pub struct LogTime(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TtlMs(pub u64);
 
-/// A cluster, drawn at random when it is founded.
+/// A cluster's id, chosen at random at bootstrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
-/// A data directory, drawn at random when it is first used.
+/// A data directory's id, chosen at random on first use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DirectoryId(pub u128);
 
@@ -131,7 +131,7 @@ pub struct Key(Bytes);
 #[derive(Clone, PartialEq, Eq)]
 pub struct Value(Bytes);
 
-/// Why some bytes are no key.
+/// Why bytes are not a valid key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// It has no bytes.
@@ -145,7 +145,7 @@ pub enum KeyError {
     },
 }
 
-/// Why some bytes are no value.
+/// Why bytes are not a valid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value has {bytes} bytes; a value has at most {}", limits::VALUE_BYTES_MAX)]
 pub struct ValueTooLong {
@@ -153,7 +153,7 @@ pub struct ValueTooLong {
     pub bytes: usize,
 }
 
-/// A release of this program, without its last number: what nodes must share to understand each other.
+/// A release without its patch number: what nodes must share to interoperate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release {
     /// The first number of its version.
@@ -163,12 +163,12 @@ pub struct Release {
 }
 
 impl Release {
-    /// The first one whose data and nodes later ones must get on with.
+    /// The oldest release whose data and nodes later ones must support.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
-    /// The first one that knows the operations of [`crate::data`] in logs, and channels of messages.
+    /// The first that supports the operations of [`crate::data`] in logs, and pub/sub channels.
     pub const OPERATIONS: Self = Self { major: 0, minor: 2 };
 
-    /// Reads it off a version like `0.2.1`.
+    /// Parses it from a version like `0.2.1`.
     pub fn of(version: &str) -> Option<Self> {
         let mut numbers = version.split('.');
         let mut next = || numbers.next()?.parse().ok();
@@ -194,7 +194,7 @@ impl ShardId {
 }
 
 impl GroupId {
-    /// Returns the first attempt at founding `shard`.
+    /// Returns the first bootstrap attempt of `shard`.
     pub const fn first(shard: ShardId) -> Self {
         Self { shard, attempt: 1 }
     }
