@@ -1,8 +1,8 @@
-//! Stops a process for a while and lets it go on: SIGSTOP, a hypervisor that migrates, a disk that
-//! swaps. For simulations, where a process is the tasks of one node.
+//! Simulates a process pause: SIGSTOP, VM migration or swapping. In a simulation, a process is the
+//! tasks of one node.
 //!
-//! A frozen task is not polled. Time passes meanwhile, connections and the disk stay as they are,
-//! and once thawed the process finds that it is late: the leader that it was may have a successor.
+//! A frozen task is not polled. Time still passes, and connections and the disk are unchanged, so
+//! the process resumes late: if it was a leader, it may have been replaced.
 
 use std::future::Future;
 use std::pin::pin;
@@ -13,15 +13,15 @@ tokio::task_local! {
     static FREEZER: Freezer;
 }
 
-/// Holds a process: all tasks that were spawned under [`Freezer::run`], and those that they spawn.
-/// Clones hold the same process.
+/// Pauses a process: all tasks that were spawned under [`Freezer::run`], and those that they spawn.
+/// Clones control the same process.
 #[derive(Clone, Debug, Default)]
 pub struct Freezer(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     frozen: bool,
-    /// The tasks that had something to do meanwhile, in that order.
+    /// The tasks woken meanwhile, in order.
     held: Vec<Waker>,
 }
 
@@ -46,7 +46,7 @@ impl Freezer {
         self.state().frozen = true;
     }
 
-    /// Lets the process go on.
+    /// Resumes the process.
     pub fn thaw(&self) {
         let held = {
             let mut state = self.state();

@@ -2,17 +2,16 @@
 //!
 //! A runtime has three sources of randomness, and a seed controls all of them:
 //!
-//! 1. *Random numbers.* openraft draws its election timeouts, and we whatever we need, from the
-//!    generator of the task ([`random`]). Each task that is spawned gets a seed of its own, derived
-//!    from its parent's, so whatever spawns tasks must itself run under [`with_seed`] or have been
-//!    spawned by [`spawn`].
+//! 1. *Random numbers.* openraft's election timeouts and all our own come from the task's generator
+//!    ([`random`]). Each task that is spawned gets a seed of its own, derived from its parent's, so
+//!    whatever spawns tasks must itself run under [`with_seed`] or have been spawned by [`spawn`].
 //! 2. *Wake-up order.* tokio's watch channels spread their waiters at random. [`watch`] wakes
 //!    them in the order in which they began to wait, for us and for openraft alike.
-//! 3. *Polling order.* `select!` starts with a random branch unless it says `biased;`, and in
-//!    this crate it always does: a test holds it to that.
+//! 3. *Polling order.* `select!` starts with a random branch unless it says `biased;`, and in this crate
+//!    it always does: a test enforces that.
 //!
-//! So a simulation (one thread, paused time, the seams simulated) repeats to the byte, and a
-//! server, seeded by the system, does not.
+//! So a simulation (one thread, paused time, simulated I/O) is reproducible to the byte, while a server,
+//! seeded by the OS, is not.
 
 use std::fmt;
 use std::future::Future;
@@ -34,7 +33,7 @@ pub use self::threads::{StopOnDrop, Threads};
 /// tokio, with numbers drawn from the seeds of tasks.
 type Seeded = DeterministicRng<TokioRuntime>;
 
-/// The runtime that shards run on: tokio's, but for chance.
+/// The runtime that shards run on: tokio's, with seeded randomness.
 pub struct Runtime(Seeded);
 
 /// A task spawned by [`spawn`]. Dropping it detaches the task; `abort` ends it.
@@ -58,8 +57,8 @@ where
     <Runtime as AsyncRuntime>::spawn(future)
 }
 
-/// Takes the tasks that have ended off the list. Returns what came of it if one has panicked: nobody does
-/// its work any more.
+/// Removes finished tasks from the list. Returns the message if one panicked, since its work is no longer
+/// being done.
 pub fn reap(tasks: &mut Vec<Task<()>>) -> Option<String> {
     let mut panicked = None;
     tasks.retain_mut(|task| match task.now_or_never() {
@@ -88,7 +87,7 @@ impl fmt::Debug for Runtime {
     }
 }
 
-/// As [`Seeded`] has it, but for the watch channels and what a [`Freezer`] holds.
+/// Like [`Seeded`], except for the watch channels and [`Freezer`] support.
 impl AsyncRuntime for Runtime {
     type JoinError = <Seeded as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = Task<T>;

@@ -34,7 +34,7 @@ pub struct Threads {
     connections: Arc<AtomicUsize>,
 }
 
-/// Ends the threads beside the main one when it is dropped, and their tasks with them.
+/// On drop, stops all threads but the main one, and their tasks with them.
 #[derive(Debug, Default)]
 pub struct StopOnDrop {
     stops: Vec<oneshot::Sender<()>>,
@@ -50,7 +50,7 @@ impl Drop for StopOnDrop {
 }
 
 impl Threads {
-    /// Starts threads until there are `count`, with that of `main`. At their end, blocking work gets so much `grace`.
+    /// Starts threads until there are `count`, including `main`. At shutdown, blocking work gets `grace` to finish.
     pub fn start(
         main: &Handle,
         count: NonZeroUsize,
@@ -75,7 +75,7 @@ impl Threads {
         Ok((Self { runtimes: runtimes.into(), connections: Arc::default() }, others))
     }
 
-    /// Spawns a task on the thread of this `number`, counted round and round from the main thread's 0.
+    /// Spawns a task on thread `number`, modulo the thread count; the main thread is 0.
     pub fn spawn_on(
         &self,
         number: usize,
@@ -95,14 +95,14 @@ impl Threads {
         .await
     }
 
-    /// Serves a connection on the thread whose turn it is. If it cannot be moved there, it is closed.
+    /// Serves a connection on the next thread, round-robin. If it cannot be moved there, it is closed.
     pub fn serve<F>(&self, stream: TcpStream, serve: impl FnOnce(TcpStream) -> F) -> io::Result<()>
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let runtime = self.runtime(self.connections.fetch_add(1, Ordering::Relaxed));
         let _entered = runtime.map(Handle::enter);
-        // Or the thread that accepted it would hear of each request, and wake the other.
+        // Otherwise the accepting thread would get each request's event and have to wake the other.
         let stream = match runtime {
             Some(_) => TcpStream::from_std(stream.into_std()?)?,
             None => stream,

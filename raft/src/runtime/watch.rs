@@ -1,13 +1,13 @@
-//! Watch channels that wake their waiters in the order in which they began to wait.
+//! Watch channels that wake their waiters in FIFO order.
 //!
-//! The value and its lock are those of tokio's own channel. The versions and the waiting are ours:
-//! tokio spreads the waiters of a channel over eight lists, chosen at random, to spare locks on many
-//! threads. Ours have few waiters, and a simulation must repeat (decision 16). Besides, openraft sets
-//! several such values with every entry, and tokio's eight lists, always empty, took more than a
-//! hundredth of a node's processor time. So tokio is always told that nothing has changed.
+//! The value and its lock come from tokio's channel; versions and waiting are ours. tokio spreads
+//! waiters over eight randomly chosen lists to reduce lock contention, but our channels have few
+//! waiters, and simulations must be reproducible (decision 16). Also, openraft sets several such
+//! values per entry, and tokio's eight lists, always empty, took over 1% of a node's CPU time. So
+//! tokio is always told that nothing has changed.
 //!
-//! Senders first change the value, then its version, then wake; receivers first get in line and then
-//! look at the version. So no change is missed, on any number of threads.
+//! Senders change the value, then its version, then wake; receivers register first and then check the
+//! version. So no change is missed, on any number of threads.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch as tokio_watch};
 
 pub use tokio_watch::Ref;
 
-/// The channels as openraft knows them.
+/// openraft's interface to these channels.
 #[derive(Clone, Copy, Debug)]
 pub struct InOrder;
 
@@ -31,8 +31,7 @@ pub struct Sender<T> {
     line: WakeOnDrop,
 }
 
-/// The end that reads the value and waits for it to change. Each clone keeps count for itself of
-/// what it has seen.
+/// The end that reads the value and waits for it to change. Each clone tracks what it has seen.
 pub struct Receiver<T> {
     value: tokio_watch::Receiver<T>,
     line: Arc<WaitQueue>,
@@ -40,7 +39,7 @@ pub struct Receiver<T> {
     seen: u64,
 }
 
-/// Those who wait, and what they wait for.
+/// The waiters, and the version that they watch.
 #[derive(Debug, Default)]
 struct WaitQueue {
     /// Grows with each change, under the lock of the value: whoever holds the value knows its version.
@@ -49,13 +48,13 @@ struct WaitQueue {
 }
 
 impl WaitQueue {
-    /// Returns the version of a value that is held: meanwhile nobody can set another.
+    /// Returns the version of a borrowed value, which cannot change meanwhile.
     fn version<T>(&self, _held: &Ref<'_, T>) -> u64 {
         self.version.load(Ordering::Relaxed)
     }
 }
 
-/// The line as a sender knows it: woken also as the sender is dropped.
+/// A sender's handle to the queue, which also wakes it on drop.
 #[derive(Clone, Debug, Default)]
 struct WakeOnDrop(Arc<WaitQueue>);
 
@@ -85,12 +84,12 @@ impl<T> Sender<T> {
         Receiver { value, line: Arc::clone(&self.line.0), seen }
     }
 
-    /// Returns the value. Hold it shortly: meanwhile nobody can set another.
+    /// Borrows the value. Keep the borrow short: it blocks senders.
     pub fn borrow(&self) -> Ref<'_, T> {
         self.value.borrow()
     }
 
-    /// Sets a value and returns the one before, whether or not anybody receives.
+    /// Sets a value and returns the previous one, even without receivers.
     pub fn send_replace(&self, mut value: T) -> T {
         self.send_modify(|held| std::mem::swap(held, &mut value));
         value
@@ -122,7 +121,7 @@ impl<T> Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Returns the value. Hold it shortly: meanwhile nobody can set another.
+    /// Borrows the value. Keep the borrow short: it blocks senders.
     pub fn borrow(&self) -> Ref<'_, T> {
         self.value.borrow()
     }
