@@ -10,10 +10,10 @@ use crate::command::access::{Grant, Rights};
 use crate::command::call::Call;
 use crate::command::transaction::Step;
 
-/// What a command or a route asks of its caller.
+/// What a command or a route requires of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
-    /// Nothing: strangers may.
+    /// Nothing, not even a login.
     Nothing,
     /// To be logged in, with whatever rights.
     Login,
@@ -36,23 +36,23 @@ pub struct Permission {
     pub name: &'static str,
     /// Its group: what `ACL CAT` calls a category.
     pub group: &'static str,
-    /// What it asks of its caller.
+    /// What it requires of its caller.
     pub need: Need,
 }
 
 /// Why a caller is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// The user is gone or disabled, or what it logged in with is.
+    /// The user or its credential was removed or disabled.
     #[error("this login has expired or was revoked")]
     Login,
-    /// No grant has the command.
+    /// No grant allows the command.
     #[error("this user has no permissions to run the '{}' command", .0.to_ascii_lowercase())]
     Command(&'static str),
-    /// No grant that has it has the key.
+    /// No grant that allows the command covers the key.
     #[error("this user has no permissions to access one of the keys used as arguments")]
     Key(&'static str),
-    /// No grant that has it has the channel.
+    /// No grant that allows the command covers the channel.
     #[error("this user has no permissions to access one of the channels used as arguments")]
     Channel(&'static str),
 }
@@ -103,14 +103,14 @@ impl Permission {
             [folder, _] => folder,
         };
         let need = match operation.run {
-            // Each command of a script is checked as it comes.
+            // Each command of a script is checked when it runs.
             Run::Read(_) | Run::Script(_) => Need::Read,
             Run::Write(_) | Run::Copy(_) | Run::Ahead(_) => Need::Write,
         };
         Self::new(operation.name, group, need)
     }
 
-    /// Whether a rule means this command by `get`, `@string`, `@read` or the like.
+    /// Whether a rule's name (`get`, `@string`, `@read`, ...) matches this command.
     pub fn is_named_by(&self, name: &str) -> bool {
         match name.strip_prefix('@') {
             None => name.eq_ignore_ascii_case(self.name),
@@ -147,7 +147,7 @@ impl Rights {
         self.0.iter().any(|grant| grant.is_admin)
     }
 
-    /// Returns the prefixes on which a command is allowed. Watching is no command, so no rule limits it.
+    /// Returns the prefixes on which a command is allowed. Watching is not a command, so no rule limits it.
     fn prefixes(&self, permission: &Permission) -> impl Iterator<Item = &[u8]> {
         let grants = self.0.iter();
         let grants =

@@ -1,4 +1,4 @@
-//! The words of a call, read one after another.
+//! A sequential parser for a call's arguments.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,23 +9,23 @@ use super::number::float;
 use super::{Failure, Operation};
 use crate::types::{Key, LogTime, Value};
 
-/// The words of a call that are still to be read.
+/// A call's remaining arguments.
 #[derive(Debug)]
 pub struct Args<'a> {
     operation: &'static Operation,
     words: std::slice::Iter<'a, Bytes>,
 }
 
-/// A moment that a client names.
+/// A time given by a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// So many milliseconds from now.
+    /// Milliseconds from now.
     In(i64),
-    /// So many milliseconds after the beginning of 1970.
+    /// Milliseconds since the Unix epoch.
     At(i64),
 }
 
-/// Longest time to live: its end is still a number of 64 bits for some centuries.
+/// Longest TTL: its deadline still fits in 64 bits for some centuries.
 const FARTHEST_MS: i64 = i64::MAX - (1 << 44);
 
 /// Milliseconds of a second.
@@ -51,12 +51,12 @@ impl Moment {
 }
 
 impl<'a> Args<'a> {
-    /// Starts at the first of the words behind the name of `operation`.
+    /// Starts at the first argument of `operation`.
     pub fn new(operation: &'static Operation, words: &'a [Bytes]) -> Self {
         Self { operation, words: words.iter() }
     }
 
-    /// Takes the next word.
+    /// Takes the next argument.
     pub fn bytes(&mut self) -> Result<&'a Bytes, Failure> {
         self.words.next().ok_or_else(|| self.wrong_number())
     }
@@ -76,7 +76,7 @@ impl<'a> Args<'a> {
         Ok(keys)
     }
 
-    /// Takes keys, one at least, and behind them how long their client waits.
+    /// Takes at least one key, followed by the timeout.
     pub fn awaited_keys(&mut self) -> Result<Vec<Key>, Failure> {
         let mut keys = vec![self.key()?];
         while 1 < self.left() {
@@ -110,7 +110,7 @@ impl<'a> Args<'a> {
         Ok(pairs)
     }
 
-    /// Takes a number of keys, one at least, and as many keys.
+    /// Takes a key count, at least one, and that many keys.
     pub fn counted_keys(
         &mut self,
         no_number: &'static str,
@@ -128,8 +128,8 @@ impl<'a> Args<'a> {
         (0..count).map(|_| self.key()).collect()
     }
 
-    /// Makes sure that something comes behind so many keys. Redis counts words first: where one key leaves none, there
-    /// were too few, and where several do, their number was wrong.
+    /// Checks that an argument follows the keys. Redis checks arity first: with one key and nothing after it, there
+    /// were too few arguments; with several, the key count was wrong.
     pub fn expect_behind(&self, keys: &[Key]) -> Result<(), Failure> {
         match (self.left(), keys.len()) {
             (0, ..=1) => Err(self.wrong_number()),
@@ -138,7 +138,7 @@ impl<'a> Args<'a> {
         }
     }
 
-    /// Takes the number of items that are to be taken, if there is another word.
+    /// Takes the item count, if another argument remains.
     pub fn count(&mut self) -> Result<Option<usize>, Failure> {
         let Some(word) = self.words.next() else { return Ok(None) };
         let count = integer(word).and_then(|count| usize::try_from(count).ok());
@@ -150,14 +150,14 @@ impl<'a> Args<'a> {
         integer(self.bytes()?).ok_or_else(|| NOT_AN_INTEGER.into())
     }
 
-    /// Takes a time in units of so many milliseconds.
+    /// Takes a time in units of `unit_ms` milliseconds.
     pub fn moment(&mut self, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Moment, Failure> {
         let moment = self.integer()?.checked_mul(unit_ms).map(of);
         let is_far = |moment: &Moment| matches!(moment, Moment::In(ms) if FARTHEST_MS < *ms);
         moment.filter(|it| !is_far(it)).ok_or_else(|| self.invalid_expiry())
     }
 
-    /// Takes a time that is said by an option whose name was just taken, and lies in the future.
+    /// Takes the value of the time option just read, which must be in the future.
     pub fn option_moment(&mut self, option: &str) -> Result<Moment, Failure> {
         let moment = match option {
             "EX" => self.moment(SECOND, Moment::In),
@@ -168,18 +168,18 @@ impl<'a> Args<'a> {
         if moment.ms() <= 0 { Err(self.invalid_expiry()) } else { Ok(moment) }
     }
 
-    /// Takes the next word if there is one: an option, in capitals.
+    /// Takes the next argument if there is one: an option, in capitals.
     pub fn option(&mut self) -> Option<String> {
         let word = self.words.next()?;
         Some(String::from_utf8_lossy(word).to_ascii_uppercase())
     }
 
-    /// Returns how many words are left.
+    /// Returns how many arguments are left.
     pub fn left(&self) -> usize {
         self.words.len()
     }
 
-    /// Makes sure that all words were understood.
+    /// Checks that no arguments remain.
     pub fn end(&self) -> Result<(), Failure> {
         if self.words.len() == 0 { Ok(()) } else { Err(self.wrong_number()) }
     }
@@ -189,28 +189,28 @@ impl<'a> Args<'a> {
         self.operation.name.to_ascii_lowercase()
     }
 
-    /// Says that there are too few words, or too many.
+    /// Returns the arity error.
     pub fn wrong_number(&self) -> Failure {
         let name = self.name();
         Failure(format!("ERR wrong number of arguments for '{name}' command").into())
     }
 
-    /// Says that a time makes no sense.
+    /// Returns the error for an invalid expiry.
     pub fn invalid_expiry(&self) -> Failure {
         let name = self.name();
         Failure(format!("ERR invalid expire time in '{name}' command").into())
     }
 }
 
-/// What Redis says of options that it does not know or that contradict each other.
+/// Redis's error for unknown or conflicting options.
 pub const SYNTAX_ERROR: &str = "ERR syntax error";
-/// What it says of a text that is no number of 64 bits.
+/// Its error for text that is not a 64-bit integer.
 pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
-/// What it says of a count that is none.
+/// Its error for an invalid count.
 pub const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 
-/// Reads for how many seconds a client waits at most. 0 is for ever.
+/// Parses a blocking timeout in seconds. 0 means no timeout.
 pub fn patience(text: &[u8]) -> Result<Duration, Failure> {
     let seconds = float(text).or(Err("ERR timeout is not a float or out of range"))?;
     if seconds < 0.0 {
@@ -218,11 +218,11 @@ pub fn patience(text: &[u8]) -> Result<Duration, Failure> {
     }
     let patience = Duration::try_from_secs_f64(seconds);
     let patience = patience.or(Err("ERR timeout is out of range"))?;
-    // Next to nothing is not for ever.
+    // A tiny timeout must not round to none.
     Ok(if 0.0 < seconds { patience.max(Duration::from_millis(1)) } else { patience })
 }
 
-/// Reads a whole number in its one form: what is written as `+7` or `007` is none.
+/// Parses an integer in canonical form only: `+7` and `007` are rejected.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let canonical = match digits {
@@ -233,8 +233,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     if canonical { str::from_utf8(text).ok()?.parse().ok() } else { None }
 }
 
-/// Returns the numbers of items, of `len`, that a client names by the first and the last; negative ones count from
-/// behind.
+/// Returns the index range, within `len` items, from `first` to `last`; negative indexes count from the end.
 pub fn positions(first: i64, last: i64, len: usize) -> Range<usize> {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from_front = |at: i64| if at < 0 { at.saturating_add(len) } else { at };

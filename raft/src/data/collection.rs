@@ -1,7 +1,7 @@
-//! What a key may hold besides plain bytes.
+//! The value types other than strings.
 //!
-//! Each type is one of two structures, or both: a [`Sequence`], and a [`super::map::Map`] over one. All of them share what
-//! did not change with their clones, so a view of a collection costs nothing and a change costs its own size.
+//! Each type is one of two structures, or both: a [`Sequence`], and a [`super::map::Map`] over one. Clones share
+//! unchanged parts, so a view of a collection is free and a change costs only its own size.
 
 use super::bloom::{self, Bloom};
 use super::hash::{END_MAX, Hash};
@@ -14,11 +14,10 @@ use super::zset::{Scored, SortedSet};
 use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use crate::types::{LogTime, Value};
 
-/// What a collection is counted with besides its items, and each item besides its bytes: the sizes of the parts that
-/// it is made of.
+/// The accounted overhead of a collection and of each item: the sizes of the structures that hold them.
 const OVERHEAD_BYTES: u64 = 160;
 const ITEM_OVERHEAD_BYTES: u64 = 8;
-/// In the number of a type: each item comes behind its end.
+/// Flag in a type number: each item is preceded by its expiry.
 const WITH_ENDS: u8 = 1 << 7;
 
 /// The types of what a key holds. The numbers are in snapshots.
@@ -41,7 +40,7 @@ pub enum Kind {
     Bloom = 6,
 }
 
-/// What a key holds that is no plain bytes. It is never empty where it is stored.
+/// A value other than a string. Never empty while stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Collection {
     /// Fields with values.
@@ -67,7 +66,7 @@ pub enum Content {
     Collection(Collection),
 }
 
-/// What a key holds, as one who reads it is told: plain bytes as they are, anything else by its type.
+/// A value as reported to a reader: a string's bytes, or else only its type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Held {
     /// Plain bytes.
@@ -115,8 +114,8 @@ impl Kind {
     }
 }
 
-/// How what a key holds is written: its type, and whether fields of a hash come with their ends. Where none ends they
-/// are written as they were when there were no ends.
+/// A value's stored form: its type, and whether hash fields carry expiry times. Without expiring fields, the format
+/// from before field expiry is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Form {
     /// Its type.
@@ -125,7 +124,7 @@ pub struct Form {
 }
 
 impl Form {
-    /// Returns that of a type whose items do not end, or are not written.
+    /// Returns the form of a type whose items do not expire, or are not written.
     pub fn of(kind: Kind) -> Self {
         Self { kind, with_ends: false }
     }
@@ -187,27 +186,27 @@ impl Collection {
         if let Self::Hash(hash) = self { Some(hash) } else { None }
     }
 
-    /// Returns when one of its items ends, if it does.
+    /// Returns when one of its items expires, if it does.
     pub fn end(&self, entry: Item<'_>) -> Option<LogTime> {
         self.hash()?.end(Pair::of(entry).name.bytes())
     }
 
-    /// Returns when the first of its fields ends.
+    /// Returns when the first of its fields expires.
     pub fn first_end(&self) -> Option<LogTime> {
         self.hash()?.first_end()
     }
 
-    /// Returns when the last of its fields ends, if none lasts.
+    /// Returns when its last field expires, if all of them do.
     pub fn last_end(&self) -> Option<LogTime> {
         self.hash()?.last_end()
     }
 
-    /// Returns when the latest of its fields ended, if any has.
+    /// Returns the most recent expiry of a field, if any has expired.
     pub fn latest_ended(&self, now: LogTime) -> Option<LogTime> {
         self.hash()?.latest_ended(now)
     }
 
-    /// Returns it without the fields that have ended.
+    /// Returns it without the fields that have expired.
     pub fn without_ended(mut self, now: LogTime) -> Self {
         if let Self::Hash(hash) = &mut self {
             hash.take_ended(now, usize::MAX);
@@ -215,7 +214,7 @@ impl Collection {
         self
     }
 
-    /// Returns its items as they lie: of a sorted set by score, of a stream all its records.
+    /// Returns its items in storage order: a sorted set's by score, and all records of a stream.
     pub fn entries(&self) -> &Sequence {
         match self {
             Self::Hash(hash) => hash.fields().entries(),
@@ -237,7 +236,7 @@ impl Collection {
         self.len() == 0
     }
 
-    /// Returns what it counts for. That follows from its items alone, so replicas count alike.
+    /// Returns its accounted size, which depends only on its items, so replicas agree.
     pub fn counted_bytes(&self) -> u64 {
         let counted =
             |entries: &Sequence| entries.bytes() + ITEM_OVERHEAD_BYTES * entries.len() as u64;
@@ -264,7 +263,7 @@ impl Collection {
         }
     }
 
-    /// Appends all items behind their number.
+    /// Appends the item count and all items.
     pub fn put(&self, out: &mut impl Sink) {
         out.len32(self.len());
         self.entries().iter().for_each(|entry| self.put_item(out, entry));
@@ -296,7 +295,7 @@ impl Collection {
         }
     }
 
-    /// Takes off what [`Collection::put`] appended.
+    /// Decodes what [`Collection::put`] appended.
     pub fn get(form: Form, input: &mut impl Source) -> Result<Self, DecodeError> {
         let collection = Self::new(form.kind);
         let mut collection = collection.ok_or(DecodeError::OutOfBounds { what: "type" })?;
@@ -306,8 +305,8 @@ impl Collection {
         Ok(collection)
     }
 
-    /// Takes an item off the front of `input`, as [`Collection::put_item`] appended it. Returns whether it comes behind
-    /// all that are there, as it must.
+    /// Takes an item off the front of `input`, as [`Collection::put_item`] appended it. Returns whether it sorts after
+    /// all existing items, as it must.
     pub fn get_item(&mut self, form: Form, input: &mut impl Source) -> Result<bool, DecodeError> {
         let behind = |at: usize, len: usize| at + 1 == len;
         Ok(match self {
@@ -345,7 +344,7 @@ impl Collection {
 }
 
 impl Content {
-    /// Returns it without the fields of a hash that have ended.
+    /// Returns it without the fields of a hash that have expired.
     pub fn without_ended(self, now: LogTime) -> Self {
         match self {
             Self::Value(_) => self,

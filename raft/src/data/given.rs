@@ -1,7 +1,7 @@
-//! What a call is given besides its words and the data.
+//! A call's inputs besides its arguments and the data: limits and a random seed.
 //!
-//! For a call in the log it is in the entry, for replicas must agree (D4): also those of the releases before and
-//! after, whose limits may differ.
+//! A logged call takes them from its entry, because replicas must agree (D4), including those of adjacent releases,
+//! whose limits may differ.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -10,42 +10,42 @@ use crate::command::call::{Batch, Output};
 use crate::data::Failure;
 use crate::limits;
 
-/// What a call answers that would look at more items than it was given.
+/// The error for a call that would exceed its item budget.
 pub(super) const TOO_MANY_LOOKS: &str =
     "ERR this command would look at too many items at once; nothing was changed";
 
-/// What a call is given.
+/// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Given {
-    /// Most bytes that it may answer.
+    /// Most bytes of its reply.
     pub answer_bytes_max: usize,
-    /// Most items of collections that it may look at.
+    /// Most collection items that it may visit.
     pub looks_max: usize,
-    /// What it draws from.
+    /// Its random seed.
     pub seed: u64,
 }
 
 impl Given {
-    /// Returns what one is given that does not come from the log.
+    /// Returns the inputs of a call that is not from the log.
     pub fn outside(seed: u64) -> Self {
         let (answer_bytes_max, looks_max) = (limits::ANSWER_BYTES_MAX, limits::LOOKS_MAX);
         Self { answer_bytes_max, looks_max, seed }
     }
 
-    /// Returns what an entry gives.
+    /// Returns the inputs stored in an entry.
     pub fn by(batch: &Batch) -> Self {
         let answer_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
         let looks_max = usize::try_from(batch.looks_max).unwrap_or(usize::MAX);
         Self { answer_bytes_max, looks_max, seed: batch.seed }
     }
 
-    /// Returns what the next call is given, of which this answer is left.
+    /// Returns the next call's inputs, with this much reply budget left.
     pub fn next(self, answer_bytes_max: usize) -> Self {
         Self { answer_bytes_max, seed: Chance::new(self.seed).draw(), ..self }
     }
 }
 
-/// Numbers that look drawn, and are the same for the same seed (SplitMix64).
+/// A deterministic pseudorandom generator (SplitMix64).
 #[derive(Clone, Copy, Debug)]
 pub struct Chance(u64);
 
@@ -70,8 +70,8 @@ impl Chance {
         usize::try_from(scaled).expect("it is below a length")
     }
 
-    /// Returns the numbers of items, of `len`, that a client asks for by their count: so many different ones, or if
-    /// it is negative as many as it says, each of which may come several times.
+    /// Picks random indexes among `len` items for a client's count: that many distinct ones or, if it is negative,
+    /// exactly its magnitude, with repeats allowed.
     pub fn items(
         &mut self,
         count: i64,
@@ -101,16 +101,16 @@ impl Chance {
     }
 }
 
-/// How many items of collections a call may still look at.
+/// A call's remaining budget of collection items to visit.
 #[derive(Clone, Copy, Debug)]
 pub struct Looks<'a> {
     pub(super) left: usize,
-    /// Counts what is looked at, for a read.
+    /// Counts the items visited, for a read.
     pub(super) taken: Option<&'a Cell<usize>>,
 }
 
 impl Looks<'_> {
-    /// Looks at so many.
+    /// Charges `count` items.
     pub fn take(&mut self, count: usize) -> Result<(), Failure> {
         self.left = self.left.checked_sub(count).ok_or(TOO_MANY_LOOKS)?;
         if let Some(taken) = self.taken {
@@ -120,18 +120,18 @@ impl Looks<'_> {
     }
 }
 
-/// The room that is left in an answer.
+/// A reply's remaining byte budget.
 #[derive(Clone, Copy, Debug)]
 pub struct Room(pub(super) usize);
 
 impl Room {
-    /// Takes the room of a part of the answer. Where there is none, says what to do `instead`.
+    /// Charges a part of the reply. If it does not fit, the error suggests `instead`.
     pub fn take(&mut self, part: Output, instead: &str) -> Result<Output, Failure> {
         self.claim(part.bytes(), instead)?;
         Ok(part)
     }
 
-    /// Takes room of so many bytes.
+    /// Charges `bytes`.
     pub fn claim(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
         let too_large = || Failure(format!("ERR the answer would be too large; {instead}").into());
         self.0 = self.0.checked_sub(bytes).ok_or_else(too_large)?;

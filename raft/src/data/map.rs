@@ -1,12 +1,11 @@
-//! Names with what belongs to each: the fields of a hash, the members of a set, and of a sorted set with their
-//! scores.
+//! A map from names to values: a hash's fields, a set's members, and a sorted set's members with their scores.
 //!
-//! They lie in the order of their hashes, and so of no one's choice. That makes the cursor of `HSCAN` and its
-//! like a plain number that holds on any node and for ever, whatever is added and removed meanwhile: it says up to which hash a client has
-//! seen. Where there are few, they are shown in the order of their names.
+//! Entries are ordered by hash, not by any client's choice. So the cursor of `HSCAN` and similar is a plain number,
+//! valid on any node and indefinitely, whatever is added or removed meanwhile: the hash up to which the client has
+//! scanned. Small maps are returned in name order.
 //!
 //! ```text
-//!   hash u64 | length of the name: 1 or 4 bytes | name | what belongs to it
+//!   hash u64 | length of the name: 1 or 4 bytes | name | value
 //! ```
 
 use std::ops::Range;
@@ -16,26 +15,26 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::sequence::{Item, Iter, Sequence};
 
-/// Most names that are shown in their order. As many as Redis keeps in the order in which they came.
+/// Most names returned in name order: as many as Redis keeps in insertion order.
 pub const FEW: usize = 128;
-/// Bits of a hash that a cursor has: programs that take it for a floating-point number keep as many.
+/// Hash bits in a cursor: as many as survive in clients that parse it as a float.
 const CURSOR_BITS: u32 = 52;
 const HASH_BYTES: usize = 8;
 /// Set in a length that takes four bytes.
 const IS_LONG: u32 = 1 << 31;
 
-/// Names with what belongs to each.
+/// A map from names to values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Map {
     entries: Sequence,
 }
 
-/// A name with what belongs to it.
+/// A name and its value.
 #[derive(Clone, Copy, Debug)]
 pub struct Pair<'a> {
     /// The name.
     pub name: Item<'a>,
-    /// What belongs to it.
+    /// Its value.
     pub value: Item<'a>,
 }
 
@@ -58,7 +57,7 @@ impl Map {
         self.entries.is_empty()
     }
 
-    /// Returns all as they lie.
+    /// Returns all entries in storage order.
     pub fn entries(&self) -> &Sequence {
         &self.entries
     }
@@ -68,12 +67,12 @@ impl Map {
         self.entries.take_changed()
     }
 
-    /// Has it count as changed.
+    /// Marks it as changed.
     pub fn touch(&mut self) {
         self.entries.touch();
     }
 
-    /// Returns what belongs to a name.
+    /// Returns a name's value.
     pub fn get(&self, name: &[u8]) -> Option<Item<'_>> {
         let place = place(name, 0);
         let (_, entry) = self.entries.find(&place);
@@ -85,7 +84,7 @@ impl Map {
         self.get(name).is_some()
     }
 
-    /// Gives a name what belongs to it. Returns whether it is new.
+    /// Sets a name's value. Returns whether the name is new.
     pub fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
         let mut entry = place(name, value.len());
         let place = entry.len();
@@ -93,7 +92,7 @@ impl Map {
         self.entries.settle(&entry, place)
     }
 
-    /// Adds a name that nothing belongs to, unless it is there. Returns whether it is new.
+    /// Adds a name without a value, unless it exists. Returns whether it is new.
     pub fn add(&mut self, name: &[u8]) -> bool {
         let entry = place(name, 0);
         let is_new = self.entries.find(&entry).1.is_none();
@@ -113,7 +112,7 @@ impl Map {
         was_there
     }
 
-    /// Takes out the one with this number.
+    /// Removes the entry at this index.
     pub fn take(&mut self, at: usize) {
         self.entries.remove(at..at + 1);
     }
@@ -123,7 +122,7 @@ impl Map {
         self.entries.find(&place(name, 0)).0
     }
 
-    /// Returns the one with this number, in the order of hashes.
+    /// Returns the entry at this index, in the order of hashes.
     pub fn at(&self, at: usize) -> Option<Pair<'_>> {
         self.entries.get(at).map(Pair::of)
     }
@@ -136,13 +135,12 @@ impl Map {
         few.into_iter().chain(pairs(self.entries.range(0..many)))
     }
 
-    /// Returns about `count` of them, or of as many bytes, and the cursor that the next ones come with: 0 stands for
-    /// the beginning and for the end. What is there throughout comes exactly once, whatever changes between the
-    /// calls.
+    /// Returns about `count` entries, or `bytes` bytes, and the next cursor: 0 is both the start and the end. An entry
+    /// present throughout is returned exactly once, whatever changes between the calls.
     pub fn scan(&self, cursor: u64, count: usize, bytes: usize) -> (Vec<Pair<'_>>, u64) {
         let from = cursor.min((1 << CURSOR_BITS) - 1) << (64 - CURSOR_BITS);
         let (start, _) = self.entries.find(&from.to_be_bytes());
-        // As in Redis, few come at once.
+        // As in Redis, a small map is returned whole.
         let count = if self.len() <= FEW { FEW } else { count };
         let (mut page, mut room, mut last) = (Vec::new(), bytes, 0);
         for entry in self.entries.range(start..self.len()) {
@@ -167,7 +165,7 @@ fn cursor_of(entry: Item<'_>) -> u64 {
     u64::from_be_bytes(*hash.expect("it was made with all its parts")) >> (64 - CURSOR_BITS)
 }
 
-/// Returns what the entry of a name begins with. There will be so many bytes behind it.
+/// Returns the prefix of a name's entry, with capacity for `more` bytes.
 fn place(name: &[u8], more: usize) -> Vec<u8> {
     let mut place = Vec::with_capacity(HASH_BYTES + 4 + name.len() + more);
     place.put_u64(xxh3_64(name));
@@ -175,7 +173,7 @@ fn place(name: &[u8], more: usize) -> Vec<u8> {
     place
 }
 
-/// Appends bytes behind their length, which takes one byte or four.
+/// Appends bytes with a length prefix of one or four bytes.
 pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     match u8::try_from(text.len()) {
         Ok(short @ ..0x80) => out.put_u8(short),
@@ -184,7 +182,7 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     out.put_slice(text);
 }
 
-/// Returns where the bytes lie whose length begins there.
+/// Returns the range of the bytes whose length prefix is at `at`.
 pub(super) fn text_at(bytes: &[u8], at: usize) -> Range<usize> {
     let (start, len) = match bytes[at] {
         short @ ..0x80 => (at + 1, usize::from(short)),

@@ -1,8 +1,8 @@
-//! What users can do to data: one file for each operation, and everything else follows from it.
+//! Operations on data: one file each, from which everything else is derived.
 //!
 //! ```text
 //!   SET k v EX 60  -->  Operation "SET"  -->  parse: Args --> run: Edit or View --> Output
-//!    name, words        by its number         bad words       pure, on every       rendered by HTTP,
+//!    name, arguments    by its number         bad arguments   pure, on every       rendered by HTTP,
 //!                       in the log            stop here       replica alike        Redis and the CLI
 //! ```
 //!
@@ -12,9 +12,9 @@
 //!
 //! # Invariants
 //!
-//! 1. The place in the list is the operation's number, for ever: logs hold it.
-//! 2. What the words of a call mean never changes: replicas of two releases apply the same entries. New
-//!    options are new words; a new meaning is a new operation.
+//! 1. An operation's position in the list is its permanent number: logs store it.
+//! 2. The meaning of a call's arguments never changes: replicas of two releases apply the same entries. New options are
+//!    new arguments; a new meaning is a new operation.
 //! 3. An operation that fails has changed nothing.
 
 use std::borrow::Cow;
@@ -61,7 +61,7 @@ use keyspace::{Changes, Edit, Keyspace, View};
 use script::Stage;
 use stored::Stored;
 
-/// What Redis says of a key that holds something else than the command is for.
+/// Redis's error for a key of the wrong type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 macro_rules! operations {
@@ -289,30 +289,30 @@ const NAME_BYTES_MAX: usize = 32;
 pub struct Operation {
     /// Its name, in capitals.
     pub name: &'static str,
-    /// The words behind it.
+    /// Its argument syntax.
     pub words: &'static str,
     /// What it does, in a sentence.
     pub summary: &'static str,
-    /// Which of its words are keys.
+    /// Which of its arguments are keys.
     pub keys: Keys,
     /// What it does.
     pub run: Run,
 }
 
-/// Which words are keys. All must be in one slot.
+/// Which arguments are keys. All must be in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keys {
     /// The first, counted from 1. 0: there are none, and the operation is for one shard, or for all in turn.
     pub first: u8,
-    /// The last, counted from behind if it is negative: with -1 they go on to the end.
+    /// The last, counted from the end if it is negative: with -1 they go on to the end.
     pub last: i8,
     /// From one to the next.
     pub step: u8,
-    /// The word that says how many more keys follow it. 0: there is none.
+    /// The argument that gives the number of keys after it. 0: none.
     pub counted: u8,
-    /// Whether there may be more behind the options of `SORT`.
+    /// Whether the options of `SORT` may name more.
     pub sorts: bool,
-    /// Whether they follow `STREAMS`, as many as there are words behind them.
+    /// Whether they follow `STREAMS`, as half of the remaining arguments.
     pub after_streams: bool,
 }
 
@@ -349,30 +349,30 @@ impl Keys {
     pub const AFTER_STREAMS: Self = Self { after_streams: true, ..Self::NONE };
 }
 
-/// How an operation makes sense of its words: it returns what is then done to the data.
+/// How an operation parses its arguments: it returns the action to run on the data.
 #[derive(Clone, Copy, Debug)]
 pub enum Run {
     /// It reads.
     Read(fn(&mut Args<'_>) -> Result<Read, Failure>),
-    /// It may write: a value more than its words have, at most.
+    /// It may write, at most its arguments plus one value.
     Write(fn(&mut Args<'_>) -> Result<Write, Failure>),
-    /// It may write far more than its words: what other keys hold, what the words have packed, or whole blocks.
+    /// It may write far more than its arguments: other keys' data, packed payloads, or whole blocks.
     Copy(fn(&mut Args<'_>) -> Result<Write, Failure>),
-    /// It asks for a script, of which the log has only what it did: see [`script`].
+    /// It runs a script, of which only the effects are logged: see [`script`].
     Script(fn(&mut Args<'_>) -> Result<(), Failure>),
-    /// It writes what machines may reckon differently. So it is carried out as a script is.
+    /// Its results may differ between machines, so it is executed like a script.
     Ahead(fn(&mut Args<'_>) -> Result<Ahead, Failure>),
 }
 
-/// Reads. It knows nothing but what it is given: replicas must agree (D4).
+/// Reads. It depends only on its inputs: replicas must agree (D4).
 pub type Read = Box<dyn FnOnce(&View<'_>) -> Result<Output, Failure>>;
 /// Writes, under the same rule.
 pub type Write = Box<dyn FnOnce(&mut Edit<'_>) -> Result<Output, Failure>>;
 
-/// Writes by other operations, which are what the log has.
+/// Writes through other operations, which are what is logged.
 pub type Ahead = Box<dyn FnOnce(&mut Stage) -> Result<Output, Failure>>;
 
-/// Why an operation was not carried out, in the words that Redis has for it.
+/// Why an operation failed, as a Redis error message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Failure(pub Cow<'static, str>);
@@ -396,7 +396,7 @@ impl From<Failure> for Output {
 }
 
 impl Operation {
-    /// Finds an operation by its name, in whatever case, and returns it with its number.
+    /// Finds an operation by its name, ignoring case, and returns it with its number.
     pub fn named(name: &[u8]) -> Option<(u16, &'static Self)> {
         const BUCKETS: usize = 512;
         fn bucket(name: &[u8]) -> usize {
@@ -425,7 +425,7 @@ impl Operation {
         !matches!(self.run, Run::Read(_))
     }
 
-    /// Returns the keys among its words.
+    /// Returns the keys among its arguments.
     pub fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
         self.keys.among(words)
     }
@@ -454,7 +454,7 @@ impl Keys {
     }
 }
 
-/// Reads the words of a client's call, so that nothing gets into the log that would fail there.
+/// Validates a client's call, so that nothing is logged that would fail there.
 pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
     let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
     let (words, words_max) = (call.words.len(), limits::CALL_WORDS_MAX);
@@ -475,8 +475,8 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
     Ok(operation)
 }
 
-/// Carries out calls that only read, until they have answered or looked at more together than one may, or one has
-/// more to look at than it is given. The first is always answered; the rest is to be asked again.
+/// Runs read-only calls until together they exceed one call's reply or item budget, or one exceeds its own item budget.
+/// The first always gets a result; the caller must retry the rest.
 pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut given: Given) -> Looked {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
     let mut looked = 0;
@@ -498,16 +498,16 @@ pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut given: Given)
     due.map_or(Ok(outputs), Err)
 }
 
-/// Whether a call answered that it has more items to look at than it was given.
+/// Whether a call failed because it exceeded its item budget.
 pub fn ran_out_of_looks(output: &Output) -> bool {
     matches!(output, Output::Failed(why) if why == given::TOO_MANY_LOOKS)
 }
 
-/// What calls answered that only read; or the deadline of a key that exists in the state but has expired by the time
-/// of the reader: the state must move on first, or a key could be absent in one answer and present in the next.
+/// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
+/// time. The state's time must then advance first, or a key could be absent in one reply and present in the next.
 pub type Looked = Result<Vec<Output>, LogTime>;
 
-/// Carries out a call that reads.
+/// Runs a call that reads.
 fn read(call: &Call, view: &View<'_>) -> Output {
     let run = || {
         let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
@@ -517,7 +517,7 @@ fn read(call: &Call, view: &View<'_>) -> Output {
     run().unwrap_or_else(Output::from)
 }
 
-/// Carries out several calls with nothing between them, unless a watched key has changed.
+/// Runs several calls atomically, unless a watched key has changed.
 pub fn run(batch: &Batch, keyspace: &mut Keyspace, changes: &mut Changes) -> Option<Vec<Output>> {
     if !batch.is_due(keyspace) {
         return None;
@@ -531,7 +531,7 @@ pub fn run(batch: &Batch, keyspace: &mut Keyspace, changes: &mut Changes) -> Opt
     Some(calls.collect())
 }
 
-/// Carries out one of several calls.
+/// Runs one of several calls.
 fn one(call: &Call, keyspace: &mut Keyspace, changes: &mut Changes, given: Given) -> Output {
     if !call.writes() {
         let output = read(call, &keyspace.view(keyspace.now(), given));
@@ -545,8 +545,8 @@ fn one(call: &Call, keyspace: &mut Keyspace, changes: &mut Changes, given: Given
     }
 }
 
-/// Returns the keys for which a call is checked against the limits of namespaces. A group notes what it delivers, and must
-/// be able to drain a stream that is full.
+/// Returns the keys for which a call is checked against the limits of namespaces. A consumer group records what it
+/// delivers, and must be able to drain a stream that is full.
 fn limited_keys(call: &Call) -> Vec<&[u8]> {
     match Operation::numbered(call.operation).map(|it| it.name) {
         Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM") => Vec::new(),
@@ -556,14 +556,14 @@ fn limited_keys(call: &Call) -> Vec<&[u8]> {
 
 fn write_if_answer_fits(call: &Call, mut edit: Edit<'_>, given: Given) -> Output {
     if limits::VALUE_BYTES_MAX < given.answer_bytes_max {
-        // What a write answers is a value at most, or as much as it was given: no view is needed to go back to.
+        // A write's reply is at most one value or its budget, so no view is needed for rollback.
         return write(call, &mut edit);
     }
     let written = edit.all_or_nothing(|edit| fit(write(call, edit), given.answer_bytes_max));
     written.unwrap_or_else(Output::from)
 }
 
-/// Returns an answer, if there is room for it. There always is for why a call failed.
+/// Returns a reply if it fits the budget. An error always fits.
 pub fn fit(output: Output, bytes_max: usize) -> Result<Output, Failure> {
     let too_large = "ERR the answers are too large together; this command was not carried out";
     let fits =
@@ -571,7 +571,7 @@ pub fn fit(output: Output, bytes_max: usize) -> Result<Output, Failure> {
     if fits { Ok(output) } else { Err(too_large.into()) }
 }
 
-/// Carries out a call that writes, as an entry says.
+/// Runs a writing call from an entry.
 fn write(call: &Call, edit: &mut Edit<'_>) -> Output {
     let mut run = || {
         let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
@@ -606,7 +606,7 @@ impl Batch {
         watched.chain(self.calls.iter().flat_map(Call::keys))
     }
 
-    /// Whether all watched keys are as they were seen.
+    /// Whether all watched keys are unchanged.
     pub fn is_due(&self, keyspace: &Keyspace) -> bool {
         let revision = |key| keyspace.get(key).map_or(Revision(0), Stored::revision);
         self.watched.iter().all(|(key, seen)| revision(key) == *seen)
@@ -633,7 +633,7 @@ impl Call {
         })
     }
 
-    /// Whether it may write more than its words and a value.
+    /// Whether it may write more than its arguments and a value.
     pub fn copies(&self) -> bool {
         let operation = Operation::numbered(self.operation);
         operation.is_some_and(|it| matches!(it.run, Run::Copy(_)))
@@ -641,8 +641,7 @@ impl Call {
 }
 
 impl Edit<'_> {
-    /// Returns why a command with this condition must not change `key`, if it must not: the key's
-    /// revision.
+    /// Checks a command's condition on `key`. The error holds the key's revision.
     pub fn check(&self, key: &Key, condition: Condition) -> Result<(), Option<Revision>> {
         if condition == Condition::Always {
             // A lookup would tell nothing that storing does not.

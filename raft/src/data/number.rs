@@ -1,11 +1,10 @@
-//! Numbers as clients write them and read them: by the language's own reading and printing, which is the same on
-//! every machine.
+//! Parsing and formatting of clients' numbers, with Rust's own routines, which behave the same on every machine.
 
 use std::fmt;
 
 use super::Failure;
 
-/// Adds numbers with a fraction. Where both are written out, the sum is exact: 0.1 and 0.2 are 0.3.
+/// Adds decimal numbers. If neither has an exponent, the sum is exact: 0.1 + 0.2 is 0.3.
 pub fn sum(a: &[u8], b: &[u8]) -> Result<String, Failure> {
     if let (Some(a), Some(b)) = (Decimal::parse(a), Decimal::parse(b)) {
         return Ok(a.plus(b).to_string());
@@ -18,11 +17,11 @@ pub fn sum(a: &[u8], b: &[u8]) -> Result<String, Failure> {
     }
 }
 
-/// Most digits behind the point, and in all.
+/// Most digits after the point, and in all.
 const PLACES_MAX: usize = 17;
 const DIGITS_MAX: usize = 20;
 
-/// A number as it is written, without an exponent: so many of the last of its places.
+/// A decimal without an exponent, as a count of units of its last place.
 #[derive(Clone, Copy)]
 struct Decimal {
     units: i128,
@@ -65,7 +64,7 @@ pub fn float(text: &[u8]) -> Result<f64, Failure> {
     number.filter(|number| !number.is_nan()).ok_or_else(|| "ERR value is not a valid float".into())
 }
 
-/// Writes a number with as many digits as tell it apart from all others.
+/// Formats a number with the fewest digits that identify it.
 pub fn shown(number: f64) -> String {
     if number.is_infinite() {
         return if number < 0.0 { "-inf" } else { "inf" }.to_owned();

@@ -1,6 +1,6 @@
-//! Patterns of names, as `KEYS` and `SCAN` have them.
+//! Glob patterns, as in `KEYS` and `SCAN`.
 
-/// Returns what all names begin with that match a pattern.
+/// Returns the prefix shared by all matches of a pattern.
 pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }

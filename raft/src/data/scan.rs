@@ -1,5 +1,5 @@
-//! What hashes, sets and sorted sets have in common: `HSCAN` and its like read one in parts, while it may change;
-//! `HRANDFIELD` and its like choose from one at random.
+//! Shared by hashes, sets and sorted sets: incremental scans of a changing collection (`HSCAN` and similar), and
+//! random picks (`HRANDFIELD` and similar).
 
 use bytes::Bytes;
 
@@ -13,10 +13,10 @@ use super::{Failure, Read};
 use crate::command::call::Output;
 use crate::types::Key;
 
-/// The words of all these commands.
+/// The arguments of all these commands.
 pub const WORDS: &str = "key cursor [MATCH pattern] [COUNT count]";
 
-/// What is asked for.
+/// The parsed arguments.
 #[derive(Debug)]
 struct Asked {
     key: Key,
@@ -51,7 +51,7 @@ type Find = for<'a> fn(&'a View<'_>, &Key) -> Result<Option<Names<'a>>, Failure>
 pub enum Names<'a> {
     /// Of a set, or a sorted one.
     Members(&'a Map),
-    /// Of a hash, some of which may have ended.
+    /// Of a hash, whose fields may have expired.
     Fields(Seen<'a>),
 }
 
@@ -70,7 +70,7 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Returns those that are there, where some of those that are stored are not.
+    /// Returns the live entries, if some stored ones have expired.
     fn left(self, mut looks: Looks<'_>) -> Result<Option<Vec<Pair<'a>>>, Failure> {
         let Self::Fields(fields) = self else { return Ok(None) };
         if fields.count() == fields.stored().len() {

@@ -1,18 +1,18 @@
-//! Scripts: how clients ask for them, and what one may do to the data.
+//! Scripts: their commands, and what they may do to the data.
 //!
 //! ```text
 //!   EVAL text 1 k 5  -->  the leader runs the text on a copy of the data  -->  its writes, as calls, in the log
 //!                             redis.call(...) = Stage::call                    SET k 5 | EXPIRE k 60
 //! ```
 //!
-//! The log never has a script, only what it did. What runs the text is [above](crate::state::effects): the state
-//! knows nothing of interpreters.
+//! The log holds only a script's effects. The code that runs it is [above](crate::state::effects): the state knows
+//! nothing of interpreters.
 //!
 //! # Invariants
 //!
-//! 1. What is written down and carried out again by [`super::run`], on the data that there was before, has the same
-//!    outcome: each call is given the same.
-//! 2. A script that fails has done nothing, and left nothing to write down.
+//! 1. Replaying the recorded calls with [`super::run`] on the earlier data has the same outcome: each call gets the
+//!    same inputs.
+//! 2. A script that fails changes nothing and records nothing.
 
 use bytes::Bytes;
 
@@ -34,30 +34,30 @@ const fn script(name: &'static str, words: &'static str, summary: &'static str) 
     Operation { name, words, summary, keys: Keys::COUNTED_BY_SECOND, run: Run::Script(check) }
 }
 
-/// Runs a text.
+/// Runs a script's source.
 pub const EVAL: Operation =
     script("EVAL", WORDS, "Runs a script: all of it takes effect, or nothing.");
-/// Runs what is known by its hash.
+/// Runs a script by its hash.
 pub const EVALSHA: Operation =
     script("EVALSHA", HASHED_WORDS, "Runs a script that the node has seen, by its SHA-1.");
-/// Runs a text that only reads.
+/// Runs a read-only script's source.
 pub const EVAL_RO: Operation = script("EVAL_RO", WORDS, "Runs a script that must not write.");
-/// Runs what is known by its hash and only reads.
+/// Runs a read-only script by its hash.
 pub const EVALSHA_RO: Operation =
     script("EVALSHA_RO", HASHED_WORDS, "Runs one that the node has seen and that must not write.");
-/// Calls a function. The node that takes the call puts a script in the place of its name.
+/// Calls a function. The receiving node replaces its name with a script.
 pub const FCALL: Operation =
     script("FCALL", FUNCTION_WORDS, "Calls a function that FUNCTION LOAD has loaded, as a script.");
 /// Calls one that only reads.
 pub const FCALL_RO: Operation =
     script("FCALL_RO", FUNCTION_WORDS, "Calls one that has the flag no-writes.");
 
-/// What Redis says of a hash that no script is known by. Clients then send the text.
+/// Redis's error for an unknown script hash. Clients then send the source.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-/// What it says of commands that make no sense in a script.
+/// Its error for commands not allowed in a script.
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
-/// Reads the words of such a call.
+/// Validates such a call's arguments.
 fn check(args: &mut Args<'_>) -> Result<(), Failure> {
     args.bytes()?;
     let count = integer(args.bytes()?).ok_or(NOT_AN_INTEGER)?;
@@ -79,15 +79,15 @@ fn check(args: &mut Args<'_>) -> Result<(), Failure> {
 pub struct Script<'a> {
     /// Its text, or the SHA-1 of that.
     pub text: &'a Bytes,
-    /// Whether it is only the SHA-1: nobody on the way knew the text.
+    /// Whether it is only the SHA-1: no node on its route had the source.
     pub is_hash: bool,
     /// Whether it must not write.
     pub only_reads: bool,
-    /// The keys that it says it uses.
+    /// The keys that it declares.
     pub keys: &'a [Bytes],
-    /// What else it is given.
+    /// Its other arguments.
     pub args: &'a [Bytes],
-    /// The operation that is carried out like a script, if it is one and no text.
+    /// Set if this is an operation executed like a script, rather than Lua source.
     pub operation: Option<&'a Call>,
 }
 
@@ -109,7 +109,7 @@ impl Call {
         Some(Script { text, is_hash, only_reads, keys, args, operation: None })
     }
 
-    /// Returns the slot that decides where it is carried out. A script without keys can run anywhere.
+    /// Returns the slot that decides where it runs. A script without keys can run anywhere.
     pub fn slot(&self) -> Option<Slot> {
         let slot = self.keys().next().map(Slot::of_bytes);
         slot.or_else(|| self.script().map(|_| Slot::of_bytes(b"")))
@@ -119,7 +119,7 @@ impl Call {
 /// Where the keys of a script must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reach {
-    /// It named none, and other shards have some: no key is surely here.
+    /// It declared none, and there are other shards: no key is sure to be here.
     #[default]
     Nowhere,
     /// In the slot of those that it named.
@@ -128,21 +128,21 @@ pub enum Reach {
     Everywhere,
 }
 
-/// A copy of the data on which calls are carried out before they are in the log.
+/// A copy of the data on which calls run before they are logged.
 #[derive(Debug, Default)]
 pub struct Stage {
     keyspace: Keyspace,
-    /// What the next call is given that is written down.
+    /// The inputs of the next recorded call.
     given: Option<Given>,
-    /// What those are given that are not.
+    /// The inputs of unrecorded calls.
     aside: Option<Given>,
     written: Vec<Call>,
     /// What undoes the innermost [`Stage::attempt`], while there is one.
     undo: Option<Undo>,
-    /// What is published once that is in the log.
+    /// Messages to publish once the calls are logged.
     published: Vec<Published>,
     bytes: usize,
-    /// What the largest key counts for that the last script made larger.
+    /// The accounted size of the largest key that the last script grew.
     grown_key_bytes: u64,
     reach: Reach,
     only_reads: bool,
@@ -155,7 +155,7 @@ impl Stage {
     pub fn new(keyspace: Keyspace, batch: &Batch) -> Self {
         let given = Given::by(batch);
         let aside = given.next(given.answer_bytes_max);
-        // Nobody is sent what writes of a script answer.
+        // The replies to a script's writes are never sent to a client.
         let given = Given { answer_bytes_max: limits::SCRIPT_ANSWERS_BYTES_MAX, ..given };
         let (given, aside) = (Some(given), Some(aside));
         Self { keyspace, given, aside, rights: batch.script_rights.clone(), ..Self::default() }
@@ -171,27 +171,27 @@ impl Stage {
         self.keyspace.now()
     }
 
-    /// Returns the bytes that the data counts for.
+    /// Returns the data's accounted bytes.
     pub fn bytes(&self) -> u64 {
         self.keyspace.bytes()
     }
 
-    /// Returns what the largest key counts for, or did on the way, that the last script made larger; 0 if it made none.
+    /// Returns the peak accounted size of the largest key that the last script grew; 0 if it grew none.
     pub fn grown_key_bytes(&self) -> u64 {
         self.grown_key_bytes
     }
 
-    /// Returns what to draw from.
+    /// Returns the random seed.
     pub fn seed(&self) -> u64 {
         self.aside.map_or(0, |given| given.seed)
     }
 
-    /// Has the script do nothing but read from now on.
+    /// Makes the script read-only from now on.
     pub fn only_read(&mut self) {
         self.only_reads = true;
     }
 
-    /// Carries out a command of a script.
+    /// Runs a script's command.
     pub fn call(&mut self, name: &[u8], words: Vec<Bytes>) -> Output {
         self.checked(name, words).unwrap_or_else(Output::from)
     }
@@ -241,20 +241,20 @@ impl Stage {
             return Err("ERR Script attempted to access a key in another slot than those of its KEYS: give them a common {tag}, and pass one at least".into());
         }
         if let Run::Ahead(_) = operation.run {
-            // The script may catch its error, and must then find nothing of it done.
+            // The script may catch its error, and must then find none of it applied.
             return Ok(self.attempt(|stage| stage.lead(&call)));
         }
         Ok(self.carry_out(&call))
     }
 
-    /// Carries out an operation of which the log has what it writes.
+    /// Runs an operation whose writes are logged instead of itself.
     pub fn lead(&mut self, call: &Call) -> Result<Output, Failure> {
         let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
         let Run::Ahead(parse) = operation.run else { return Err(NOT_ALLOWED.into()) };
         parse(&mut Args::new(operation, &call.words))?(self)
     }
 
-    /// Carries out a call on the way, which must not fail.
+    /// Runs a nested call, which must not fail.
     pub fn write(&mut self, operation: &Operation, words: Vec<Bytes>) -> Result<Output, Failure> {
         let (operation, _) = Operation::named(operation.name.as_bytes()).expect("it is listed");
         let output = self.carry_out(&Call { operation, words });
@@ -267,7 +267,7 @@ impl Stage {
             .view(self.now(), self.aside.expect("a stage begins with what calls are given"))
     }
 
-    /// Notes a message. Nobody knows yet who will get it.
+    /// Records a message. Its receivers are not known yet.
     fn publish(&mut self, is_sharded: bool, words: &[Bytes; 2]) -> Result<Output, Failure> {
         if self.only_reads {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
@@ -285,7 +285,7 @@ impl Stage {
         Ok(Output::Integer(0))
     }
 
-    /// Returns an answer with what was published on the way to it.
+    /// Returns a reply together with the messages published for it.
     pub fn publishing(&mut self, answer: Output) -> Output {
         match std::mem::take(&mut self.published) {
             none if none.is_empty() => answer,
@@ -293,7 +293,7 @@ impl Stage {
         }
     }
 
-    /// Answers commands that are no operations on data.
+    /// Handles commands that are not data operations.
     fn other(&mut self, name: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
         match (name.to_ascii_uppercase().as_slice(), words) {
             (name @ (b"PUBLISH" | b"SPUBLISH"), [_, _]) => {
@@ -313,7 +313,7 @@ impl Stage {
         }
     }
 
-    /// Carries out a call, and writes it down if it changed anything.
+    /// Runs a call, and records it if it changed anything.
     pub fn carry_out(&mut self, call: &Call) -> Output {
         let (Some(given), Some(aside)) = (self.given, self.aside) else {
             unreachable!("a stage begins with what calls are given")
@@ -347,7 +347,7 @@ impl Stage {
         output
     }
 
-    /// Takes steps that take effect as a whole or, if they fail, not at all.
+    /// Runs steps atomically, rolling back if they fail.
     pub fn attempt(&mut self, steps: impl FnOnce(&mut Self) -> Result<Output, Failure>) -> Output {
         let (outer, given) = (self.undo.replace(self.keyspace.undo()), self.given);
         let (written, published, bytes) = (self.written.len(), self.published.len(), self.bytes);
@@ -384,11 +384,11 @@ impl Stage {
     }
 }
 
-/// What runs the text of a script. It returns the stage that it was given.
+/// Runs a script's source, and hands back the stage.
 pub type Interpreter<'a> =
     dyn FnMut(&Script<'_>, Stage) -> (Result<Output, Failure>, Stage) + Send + 'a;
 
-/// Commands of connections and nodes, which a script has no part in.
+/// Connection and node commands, which scripts cannot use.
 const ELSEWHERE: &[&[u8]] = &[
     b"ACL",
     b"AUTH",

@@ -1,4 +1,4 @@
-//! Byte strings one after another: what collections are made of.
+//! A sequence of byte strings: the structure underlying collections.
 //!
 //! ```text
 //!   branch     | 90 entries | 77, from "k" | 81, from "t" |      counts, and where each child begins
@@ -6,14 +6,13 @@
 //!   leaves    | a c f ... |  | k m p ... |  | t z ... |          each one piece of memory, two KiB or one entry
 //! ```
 //!
-//! An entry is found by its number, for each child says how many it holds; or, where entries ascend, by what
-//! it begins with. So the thousandth item of a list, the rank of a member and a random one cost what any
-//! lookup does.
+//! An entry is found by index, since each child stores its count, or, in a sorted sequence, by prefix. So a list's
+//! thousandth item, a member's rank and a random member cost the same as any lookup.
 //!
-//! It is a persistent B+tree like that of keys ([`super::tree`]) and not the same one, for what lies in it is
-//! small and belongs to one key. An item of ten bytes takes 14 here, and would take some 50 as a piece of memory of
-//! its own; and what lies side by side is read at once. A leaf is never changed: a new one takes its place, which
-//! copies two KiB, and a clone (a snapshot on its way, an answer) may keep the old one.
+//! It is a persistent B+tree like that of keys ([`super::tree`]), but separate, because its entries are small and
+//! belong to one key. A ten-byte item takes 14 bytes here, against some 50 as its own allocation, and adjacent items
+//! are read together. Leaves are immutable: a change copies two KiB into a new leaf, and a clone (a snapshot in
+//! progress, a reply) may keep the old one.
 //!
 //! # Invariants
 //!
@@ -23,7 +22,7 @@
 //! 3. `len` of a child counts its entries.
 //! 4. Where entries ascend, `from` of a child is at or below all in it and above those of the children before
 //!    it. The first child takes whatever lies below the second, so its `from` means nothing.
-//! 5. A node that shrinks to a quarter of that is joined with a neighbour wherever the two fit into a half.
+//! 5. A node that shrinks to a quarter of that is merged with a neighbour whenever the two fit into a half.
 
 use std::fmt;
 use std::ops::Range;
@@ -36,15 +35,15 @@ use bytes::Bytes;
 pub(super) const LEAF_BYTES: usize = 2 << 10;
 /// Most children of a branch.
 pub(super) const WIDTH: usize = 64;
-/// Bytes that say where an entry starts.
+/// Bytes of an entry's offset.
 const START_BYTES: usize = 4;
-/// Longest piece of a leaf that is copied for an answer. A longer one is shared: it keeps the leaf.
+/// Longest piece of a leaf that is copied for a reply. A longer one is shared: it pins the leaf.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
-/// Entries that are read at once by who walks backwards.
+/// Entries read at once when iterating backwards.
 const STRETCH: usize = 128;
 
-/// Byte strings in an order: that in which they were put there, or their own.
+/// Byte strings in insertion order or sorted order.
 #[derive(Clone, Default)]
 pub struct Sequence {
     pub(super) root: Node,
@@ -53,12 +52,12 @@ pub struct Sequence {
     changed: bool,
 }
 
-/// The way to an entry.
+/// How to locate an entry.
 #[derive(Clone, Copy, Debug)]
 enum Way<'a> {
-    /// By its number. That after the last is behind all.
+    /// By index. One past the last means the end.
     To(usize),
-    /// By what it begins with, where entries ascend.
+    /// By prefix, in a sorted sequence.
     Of(&'a [u8]),
 }
 
@@ -75,11 +74,11 @@ pub(super) struct Child {
     pub(super) node: Node,
 }
 
-/// Entries in one piece of memory: where each starts, then their bytes. No entries are no bytes.
+/// Entries in one allocation: their offsets, then their bytes. An empty leaf has no bytes.
 #[derive(Clone, Default)]
 pub(super) struct Leaf(Arc<[u8]>);
 
-/// An entry, or a part of one, where it lies.
+/// An entry, or a part of one, borrowed in place.
 #[derive(Clone, Copy)]
 pub struct Item<'a> {
     leaf: &'a Arc<[u8]>,
@@ -108,12 +107,12 @@ impl Sequence {
         std::mem::take(&mut self.changed)
     }
 
-    /// Has it count as changed: something that belongs to it has.
+    /// Marks it as changed, because associated data has changed.
     pub fn touch(&mut self) {
         self.changed = true;
     }
 
-    /// Returns the entry with this number, from 0.
+    /// Returns the entry at this index, from 0.
     pub fn get(&self, at: usize) -> Option<Item<'_>> {
         self.range(at..self.len).next()
     }
@@ -164,7 +163,7 @@ impl Sequence {
         self.range(0..self.len)
     }
 
-    /// Returns all with their numbers, the last first.
+    /// Returns all with their indexes, the last first.
     pub fn backwards(&self) -> impl Iterator<Item = (usize, Item<'_>)> {
         // A stretch at a time: leaves are read forwards.
         let stretches = (0..self.len.div_ceil(STRETCH)).rev();
@@ -175,30 +174,29 @@ impl Sequence {
         })
     }
 
-    /// Puts an entry before the one with this number, or behind all.
+    /// Inserts an entry before this index, or at the end.
     pub fn insert(&mut self, at: usize, entry: &[u8]) {
         self.put(Way::To(at), None, entry);
     }
 
-    /// Puts an entry behind all.
+    /// Appends an entry.
     pub fn push(&mut self, entry: &[u8]) {
         self.insert(self.len, entry);
     }
 
-    /// Puts an entry in the place of another.
+    /// Replaces an entry.
     pub fn replace(&mut self, at: usize, entry: &[u8]) {
         let before = self.get(at).map(Item::len);
         self.put(Way::To(at), before, entry);
     }
 
-    /// Puts an entry that is not there yet where it belongs. For entries that ascend.
+    /// Inserts a new entry into a sorted sequence.
     pub fn add(&mut self, entry: &[u8]) {
         self.put(Way::Of(entry), None, entry);
     }
 
-    /// Puts an entry where it belongs, in the place of the one that begins with the same `place` bytes, if there is
-    /// one. Returns whether there was none. For entries that ascend, and where no such beginning is that of
-    /// another.
+    /// Inserts an entry into a sorted sequence, replacing the one with the same first `place` bytes, if any. Returns
+    /// whether there was none. No such prefix may be a prefix of another.
     pub fn settle(&mut self, entry: &[u8], place: usize) -> bool {
         let place = &entry[..place];
         let before = self.find(place).1.map(Item::len);
@@ -206,7 +204,7 @@ impl Sequence {
         before.is_none()
     }
 
-    /// `before`: the length of the entry whose place it takes.
+    /// `before`: the length of the entry that it replaces.
     fn put(&mut self, way: Way<'_>, before: Option<usize>, entry: &[u8]) {
         let right = self.root.put(way, before.is_some(), entry);
         if !right.is_empty() {
@@ -220,7 +218,7 @@ impl Sequence {
         self.changed = true;
     }
 
-    /// Takes out those in `range`. It costs what is left of the leaves at its ends, whatever lies between.
+    /// Removes `range`. The cost is what remains of the leaves at its ends, whatever lies between.
     pub fn remove(&mut self, range: Range<usize>) {
         let range = range.start..range.end.min(self.len);
         if range.is_empty() {
@@ -243,7 +241,7 @@ impl Sequence {
 }
 
 impl Node {
-    /// Puts an entry there, or in the place of the one that is there. Returns what was split off behind.
+    /// Inserts or replaces an entry. Returns the nodes split off to the right.
     fn put(&mut self, way: Way<'_>, replaces: bool, entry: &[u8]) -> Vec<Child> {
         let children = match self {
             Self::Leaf(leaf) => {
@@ -301,7 +299,7 @@ impl Node {
         tidy(children, first);
     }
 
-    /// Whether two neighbours should be one.
+    /// Whether two neighbours should be merged.
     fn fits(&self, right: &Self) -> bool {
         match (self, right) {
             (Self::Leaf(a), Self::Leaf(b)) => a.0.len() + b.0.len() <= LEAF_BYTES / 2,
@@ -344,7 +342,7 @@ impl Child {
         let from = match way {
             Way::To(_) => Arc::default(),
             Way::Of(_) => {
-                // As much as tells the two apart: it stays in memory.
+                // The shortest separator of the two, since it stays in memory.
                 let (below, first) = (last.item(last.len() - 1).bytes(), leaf.item(0).bytes());
                 let alike = below.iter().zip(first).take_while(|(a, b)| a == b).count();
                 first[..first.len().min(alike + 1)].into()
@@ -356,8 +354,7 @@ impl Child {
     }
 }
 
-/// Returns the child that the way leads through, and how it goes on there. The first child is not asked where
-/// it begins.
+/// Returns the child that holds the target, and the target within it. The first child's `from` is ignored.
 fn child_at<'a>(children: &[Child], way: Way<'a>) -> (usize, Way<'a>) {
     match way {
         Way::Of(place) => {
@@ -433,7 +430,7 @@ impl Leaf {
         Item { leaf: &self.0, start, end }
     }
 
-    /// Returns the number of the entry that the way leads to, or of the first behind it.
+    /// Returns the index of the target entry, or of the first after it.
     fn place(&self, way: Way<'_>) -> usize {
         let place = match way {
             Way::To(at) => return at,
@@ -451,12 +448,11 @@ impl Leaf {
         low
     }
 
-    /// Returns its entries and one more, or another in the place of one: as one leaf, or as several if they
-    /// take too much.
+    /// Returns its entries with one inserted or replaced: as one leaf, or as several if they are too large.
     fn with(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
         let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + START_BYTES + entry.len());
         if is_full && !replaces && 0 < count && (at == 0 || at == count) {
-            // Where entries come in order, or backwards, what is there stays full.
+            // With ascending or descending inserts, the existing leaf stays full.
             let (this, new) = (Some(self.clone()), Some(Self::pack(&[Piece::One(entry)])));
             return if at == 0 { [new, this, None] } else { [this, new, None] };
         }
@@ -539,7 +535,7 @@ impl<'a> Item<'a> {
         Self { start, end, ..self }
     }
 
-    /// Returns its bytes for an answer.
+    /// Returns its bytes for a reply.
     pub fn to_bytes(self) -> Bytes {
         if self.len() <= COPIED_BYTES_MAX {
             return Bytes::copy_from_slice(self.bytes());

@@ -1,4 +1,4 @@
-//! What is stored under a key, the key included: one piece of memory, shared by those who hold it.
+//! A key and its value in one shared allocation.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::stream::Stream;
 use super::zset::SortedSet;
 use crate::types::{Key, LogTime, Revision, Value};
 
-/// A key with all that is stored under it. A clone is the same piece of memory.
+/// A key with all that is stored under it. Clones share the allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stored {
     /// Plain bytes.
@@ -101,7 +101,7 @@ macro_rules! collections {
 collections! { Hash List Set SortedSet Stream Bloom }
 
 impl Stored {
-    /// Copies a key and plain bytes into one piece of memory.
+    /// Copies a key and plain bytes into one allocation.
     pub fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
         Self::Plain(Plain::new(key.as_bytes(), value.as_bytes(), revision, deadline))
     }
@@ -113,7 +113,7 @@ impl Stored {
         revision: Revision,
         deadline: Option<LogTime>,
     ) -> Self {
-        // From here on it counts what changes: also one that comes from a snapshot.
+        // Track changes from here on, also for a collection loaded from a snapshot.
         collection.take_changed();
         let key = key.as_bytes().into();
         Self::Collected(Arc::new(Collected { key, revision, deadline, collection }))
@@ -129,8 +129,8 @@ impl Stored {
         self.collection().is_some_and(Collection::is_empty)
     }
 
-    /// Returns what stands for it in the order of deadlines. A collection itself would have two places then, and
-    /// be copied with each change.
+    /// Returns its placeholder in the deadline index. The collection itself would then have two owners, and be
+    /// copied on each change.
     pub(super) fn due(&self) -> Self {
         match self {
             Self::Plain(_) => self.clone(),
@@ -140,12 +140,12 @@ impl Stored {
         }
     }
 
-    /// Returns what stands for a hash in the order in which the first of their fields end.
+    /// Returns a hash's placeholder in the index of earliest field expiries.
     pub(super) fn due_at(key: &[u8], end: LogTime) -> Self {
         Self::Plain(Plain::new(key, &[], Revision::default(), Some(end)))
     }
 
-    /// Returns when the first of its fields ends, if it is a hash with such fields.
+    /// Returns when the first of its fields expires, if it is a hash with such fields.
     pub(super) fn first_end(&self) -> Option<LogTime> {
         self.collection().and_then(Collection::first_end)
     }
@@ -179,7 +179,7 @@ impl Stored {
         }
     }
 
-    /// Returns what one who reads the key is told.
+    /// Returns what a reader of the key gets.
     pub fn held(&self) -> Held {
         match self {
             Self::Plain(plain) => Held::Value(plain.value()),
@@ -208,7 +208,7 @@ impl Stored {
         }
     }
 
-    /// Returns the time from which on the key does not exist, if it has one.
+    /// Returns the key's expiry time, if it has one.
     pub fn deadline(&self) -> Option<LogTime> {
         match self {
             Self::Plain(plain) => plain.deadline(),
@@ -216,7 +216,7 @@ impl Stored {
         }
     }
 
-    /// Returns the time from which on it does not exist: its deadline, or when the last field of a hash ends.
+    /// Returns when it ceases to exist: its deadline, or when a hash's last field expires.
     pub fn end(&self) -> Option<LogTime> {
         let last = self.collection().and_then(Collection::last_end);
         self.deadline().into_iter().chain(last).min()
@@ -268,7 +268,7 @@ impl Plain {
         Value::try_from(bytes).expect("what was a value is one")
     }
 
-    /// Returns the time from which on the key does not exist.
+    /// Returns the key's expiry time.
     pub fn deadline(&self) -> Option<LogTime> {
         self.has_deadline().then(|| LogTime(self.number(FIXED_BYTES)))
     }

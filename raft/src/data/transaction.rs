@@ -43,7 +43,7 @@ fn passes(edit: &Edit<'_>, Check { key, test }: &Check) -> bool {
     }
 }
 
-/// Takes the steps. Returns what came of each, or the place of one that cannot be taken.
+/// Runs the steps. Returns each result, or the index of the step that failed.
 fn take(
     edit: &mut Edit<'_>,
     steps: &[Step],

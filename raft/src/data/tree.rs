@@ -1,4 +1,4 @@
-//! What is stored, in an order: a persistent B+tree.
+//! The ordered index of stored keys: a persistent B+tree.
 //!
 //! ```text
 //!   branch      | from "a"  | from "k"  | from "t"  |     copies of keys
@@ -6,13 +6,12 @@
 //!   leaves   | a c f |      | k m p |      | t z |        hashes, and pointers to what is stored
 //! ```
 //!
-//! A clone shares all nodes with its origin, and either copies a node before it changes one that
-//! both still have. So a clone costs nothing, and a tree beside a clone pays once for each node it
-//! changes.
+//! Clones share all nodes, and copy a shared node before changing it. So a clone is free, and while it lives the
+//! tree pays one copy for each node that it changes.
 //!
-//! It is not a map of a library's, for two reasons, both measured (decision 17): a leaf has room for many
-//! keys and takes only the room it needs; and branches hold copies of keys, where a tree whose keys
-//! *are* the stored things would have its branches keep alive what was long replaced.
+//! It is not a library map, for two measured reasons (decision 17): a leaf holds many keys and allocates only what
+//! it needs; and branches hold copies of keys, whereas a tree whose keys *are* the stored items would keep
+//! long-replaced items alive in its branches.
 //!
 //! # Invariants
 //!
@@ -22,8 +21,7 @@
 //! 3. `from` of a child is at or below all in it and above those of the children before it. The
 //!    first child takes whatever lies below the second, so its `from` means nothing.
 //! 4. A node has at most [`WIDTH`] members.
-//! 5. A node that shrinks to a quarter of that is joined with a neighbour wherever the two fit into
-//!    a half.
+//! 5. A node that shrinks to a quarter of that is merged with a neighbour whenever the two fit into a half.
 //! 6. All children of a branch but the first have the same `skip`, and their `from` agree in that many bytes.
 
 use std::borrow::Cow;
@@ -42,10 +40,10 @@ use crate::types::LogTime;
 
 /// Most members of a node. Wider nodes take less memory and more time to copy.
 pub(super) const WIDTH: usize = 64;
-/// Members that a node makes room for at once.
+/// The step in which a node's capacity grows.
 const ROOM: usize = 8;
 
-/// An order of what is stored, by places that can be compared as bytes.
+/// An ordering of stored items by their *place*: a sort key compared as bytes.
 pub(super) trait Order {
     /// Returns the place of `stored`.
     fn place(stored: &Stored) -> Cow<'_, [u8]>;
@@ -89,7 +87,7 @@ impl Order for ByDeadline {
     }
 }
 
-/// What is stored, in the order `O`. Each place is taken once.
+/// Stored items in the order `O`. Places are unique.
 #[derive(Clone)]
 pub(super) struct Tree<O> {
     pub(super) root: Arc<Node>,
@@ -103,8 +101,8 @@ pub(super) enum Node {
     Branch(Vec<Child>),
 }
 
-/// Something stored, and the hash of its place: a lookup touches only what has the hash it wants,
-/// for each touch of memory that is not at hand costs more than all comparisons of hashes.
+/// A stored item and the hash of its place. A lookup dereferences only items with a matching hash, because a cache
+/// miss costs more than all the hash comparisons.
 #[derive(Clone)]
 pub(super) struct Slot {
     hash: u64,
@@ -116,7 +114,7 @@ pub(super) struct Child {
     pub(super) from: Arc<[u8]>,
     /// How many bytes of `from` are left out of `head`: real keys often share a long prefix.
     pub(super) skip: usize,
-    /// How `from` goes on from there: that decides most comparisons, without a look at other memory.
+    /// The next bytes of `from`, which decide most comparisons without a pointer dereference.
     head: Head,
     pub(super) node: Arc<Node>,
     /// The totals of what is stored below it.
@@ -223,7 +221,7 @@ impl<O: Order> Tree<O> {
         }
     }
 
-    /// Returns one of them as a number says, about as likely as any other.
+    /// Returns an item chosen by `number`, roughly uniformly.
     pub(super) fn any(&self, mut number: u64) -> Option<&Stored> {
         let mut draw = |len: usize| {
             let at = number % len as u64;
@@ -265,8 +263,8 @@ impl<O: Order> Tree<O> {
         }
     }
 
-    /// Returns all but the first `skipped`, ascending. Unlike [`Tree::any`] it depends on what is stored alone,
-    /// and not on how that came about.
+    /// Returns all but the first `skipped`, ascending. Unlike [`Tree::any`] it depends on what is stored alone, not
+    /// on the tree's history.
     pub(super) fn iter_behind(&self, skipped: usize) -> Iter<'_> {
         self.iter_from_nth(Scope::All, skipped)
     }
@@ -375,7 +373,7 @@ impl Node {
         }
     }
 
-    /// Removes from this subtree, where `place` is taken.
+    /// Removes from this subtree, which contains `place`.
     fn remove<O: Order>(&mut self, place: &[u8]) -> Stored {
         match self {
             Self::Leaf(slots) => {
@@ -399,7 +397,7 @@ impl Node {
         match (self, right) {
             (Self::Leaf(slots), Self::Leaf(more)) => slots.extend(more),
             (Self::Branch(children), Self::Branch(mut more)) => {
-                // It is no longer the first, so it must be known from where on it takes places.
+                // It is no longer the first, so it needs its lower bound.
                 (more[0].skip, more[0].head, more[0].from) = (0, head(&from), from);
                 children.extend(more);
                 update_heads(children);
@@ -422,13 +420,13 @@ impl Child {
     }
 }
 
-/// Returns where in a leaf `place`, which has this hash, is taken.
+/// Returns the index in a leaf of `place`, which has this hash.
 fn find<O: Order>(slots: &[Slot], place: &[u8], hash: u64) -> Option<usize> {
     let is_there = |slot: &Slot| slot.hash == hash && O::compare(&slot.stored, place).is_eq();
     slots.iter().position(is_there)
 }
 
-/// Returns the child that `place` belongs to. The first child is not asked: its `from` means nothing.
+/// Returns the child that `place` belongs to. The first child is skipped: its `from` means nothing.
 fn child_at(children: &[Child], place: &[u8]) -> usize {
     let [_, second, ..] = children else { return 0 };
     let (prefix, rest) = place.split_at(second.skip.min(place.len()));
@@ -446,7 +444,7 @@ fn child_at(children: &[Child], place: &[u8]) -> usize {
 fn update_heads(children: &mut [Child]) {
     let Some(children) = children.get_mut(1..).filter(|it| !it.is_empty()) else { return };
     let (low, high) = (&children[0].from, &children[children.len() - 1].from);
-    // Short keys fit into their heads whole, and a prefix costs each lookup a look at other memory.
+    // Short keys fit into their heads whole, and a prefix costs each lookup a dereference.
     let is_short = low.len().max(high.len()) <= size_of::<Head>();
     let common = low.iter().zip(high.iter()).take_while(|(a, b)| a == b);
     let skip = if is_short { 0 } else { common.count() };
@@ -472,14 +470,14 @@ fn insert_at<T>(members: &mut Vec<T>, at: usize, member: T) -> Option<Vec<T>> {
     Some(upper)
 }
 
-/// Makes room for a member, but not for as many again as there are.
+/// Makes room for a member, without doubling the capacity.
 fn grow<T>(members: &mut Vec<T>) {
     if members.len() == members.capacity() {
         members.reserve_exact(ROOM.min(WIDTH - members.len()));
     }
 }
 
-/// Gives back room that is not needed.
+/// Releases unused capacity.
 fn trim<T>(members: &mut Vec<T>) {
     if members.len() + 2 * ROOM <= members.capacity() {
         members.shrink_to(members.len() + ROOM);

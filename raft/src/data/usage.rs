@@ -12,7 +12,7 @@ use crate::command::eviction::Scope;
 pub struct Usage {
     /// How many there are.
     pub keys: usize,
-    /// What they count for.
+    /// Their accounted bytes.
     pub bytes: u64,
     expiring_keys: usize,
     expiring_bytes: u64,

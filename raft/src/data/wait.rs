@@ -1,7 +1,7 @@
-//! What the clients of `BLPOP`, `XREAD` and their like wait for.
+//! What blocking commands (`BLPOP`, `XREAD` and similar) wait for.
 //!
-//! In the log these are ordinary pops and reads: they answer at once, with nil where there is nothing. Whoever serves the client
-//! waits, and calls again when a key has something: the key alone that has, for another may hold something else by then.
+//! In the log these are ordinary pops and reads, which return at once, with nil if there is nothing. The serving node
+//! waits, and retries when a key has data: on that key only, since another may have changed meanwhile.
 
 use std::time::Duration;
 
@@ -26,20 +26,20 @@ pub struct Wait {
 pub struct Awaited {
     /// The key.
     pub key: Bytes,
-    /// Says how much there is: a number, of which each client takes some; or anything else but nil, for all clients.
+    /// Reports what is available: a count of items that clients consume, or any other non-nil for all clients.
     pub count: Call,
 }
 
 impl Awaited {
     fn new(key: &Bytes, count: &str, words: &[&[u8]]) -> Self {
         let (operation, _) = Operation::named(count.as_bytes()).expect("it is listed");
-        // A slice would hold on to all that came with it.
+        // A slice would pin the whole read buffer.
         let words = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         Self { key: Bytes::copy_from_slice(key), count: Call { operation, words } }
     }
 }
 
-/// Where the words of such a call are.
+/// The argument layout of a blocking call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     /// `key [key ...] timeout`
@@ -51,7 +51,7 @@ enum Form {
 }
 
 impl Form {
-    /// Returns that of an operation whose client waits, and what says how much is under a key.
+    /// Returns a blocking operation's layout, and the command that counts a key's items.
     fn of(operation: &Operation) -> Option<(Self, &'static str)> {
         Some(match operation.name {
             "BLPOP" | "BRPOP" => (Self::Keys, "LLEN"),
@@ -65,7 +65,7 @@ impl Form {
 }
 
 impl Call {
-    /// Returns what the client waits for where there is nothing, if it does.
+    /// Returns what the client waits for if there is nothing, if it blocks.
     pub fn wait(&self) -> Option<Wait> {
         let operation = Operation::numbered(self.operation)?;
         if operation.keys.after_streams {
@@ -86,7 +86,7 @@ impl Call {
         let (keys, ids) = (&words[places.keys.clone()], &words[places.keys.end..]);
         let group = places.group.and_then(|at| words.get(at));
         if group.is_some() && ids.iter().any(|id| id != ">") {
-            // What a consumer has taken is there, or is not: nobody waits for it.
+            // A consumer's pending entries either exist or not: reading them never blocks.
             return None;
         }
         let awaited = keys.iter().zip(ids).map(|(key, id)| match group {
@@ -97,8 +97,8 @@ impl Call {
         Some(Wait { longest, awaited: awaited.collect() })
     }
 
-    /// Returns the places of ids that stand for the last entry there is, each with the call that says what is known
-    /// of the stream. Who waits for new entries must know behind which.
+    /// Returns the positions of ids that mean the stream's last entry, each with the call that resolves it. A client
+    /// waiting for new entries must know after which id.
     pub fn open_ends(&self) -> Vec<(usize, Self)> {
         let is_read = Operation::numbered(self.operation).is_some_and(|it| it.name == "XREAD");
         let keys = if is_read { Places::of(&self.words).keys } else { 0..0 };
@@ -111,7 +111,7 @@ impl Call {
         .collect()
     }
 
-    /// Returns the call that takes what is under `key` alone: one of those that its client waits for.
+    /// Returns the same call restricted to `key`, one of the awaited keys.
     pub fn of_one(&self, key: &Bytes) -> Self {
         let keys = Places::of(&self.words).keys;
         if Operation::numbered(self.operation).is_some_and(|it| it.keys.after_streams)
