@@ -1,5 +1,5 @@
-//! The data directory as the system sees it: made where it is missing, and closed to others, for it holds
-//! the data and what proves who this node is.
+//! Creates the data directory and restricts it to its owner, because it holds the data and the
+//! node's credentials.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io;
@@ -14,13 +14,13 @@ use rustix::process::{geteuid, umask};
 const KEPT: [&str; 7] = ["lock", "reserve", "identity", "memory", "holdings", "log", "snapshots"];
 /// What a new file system has at its top.
 const LOST_AND_FOUND: &str = "lost+found";
-/// The rights of all but the owner.
+/// Permission bits of group and others.
 const OTHERS: u32 = 0o077;
 
-/// Makes the data directory, but not the one above it: that one is missing when a disk is not
-/// mounted, and a node must not start empty beside its data.
+/// Creates the data directory but not its parent: a missing parent suggests an unmounted disk, and
+/// the node must not start empty.
 pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
-    // From here on, whatever this process makes is for its user alone.
+    // From here on, new files are private to this user.
     umask(Mode::from_raw_mode(OTHERS));
     match fs::create_dir(data) {
         Ok(()) => tracing::info!(data = %data.display(), "made the data directory"),
@@ -39,7 +39,7 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
     if !data.is_dir() {
         bail!("{} is no directory; give another with --data", data.display());
     }
-    if let Err(error) = close(data) {
+    if let Err(error) = restrict(data) {
         let data = data.display();
         tracing::warn!(
             %data,
@@ -49,10 +49,10 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes the rights of others away, as far as this user may: older releases and operators gave them some.
-fn close(data: &Path) -> io::Result<()> {
+/// Removes group and other permissions where possible: older releases and operators granted some.
+fn restrict(data: &Path) -> io::Result<()> {
     let metadata = fs::metadata(data)?;
-    // A directory of somebody else's is open on purpose, as where a group shares a volume.
+    // A directory owned by another user is open on purpose, as with a shared volume.
     if is_open(&metadata) && metadata.uid() == geteuid().as_raw() {
         if !is_for_a_node(data)? {
             return Err(io::Error::other(
@@ -61,13 +61,13 @@ fn close(data: &Path) -> io::Result<()> {
         }
         fs::set_permissions(data, Permissions::from_mode(0o700))?;
     }
-    KEPT.iter().try_for_each(|name| close_all(&data.join(name)))
+    KEPT.iter().try_for_each(|name| restrict_tree(&data.join(name)))
 }
 
-/// Whether nobody but a node has used the directory: it may be `/tmp`, or somebody's home.
+/// Whether the directory holds only a node's files: it might be `/tmp` or a home directory.
 fn is_for_a_node(data: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(data)? {
-        // One that is being written has an ending.
+        // A file that is being written has a suffix.
         let path = entry?.path().with_extension("");
         let name = path.file_name().unwrap_or_default();
         if name != LOST_AND_FOUND && !KEPT.iter().any(|kept| name == *kept) {
@@ -77,8 +77,8 @@ fn is_for_a_node(data: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Closes a file, or a directory with all in it. Where a link leads is not looked at.
-fn close_all(path: &Path) -> io::Result<()> {
+/// Restricts a file or a directory tree to its owner, without following links.
+fn restrict_tree(path: &Path) -> io::Result<()> {
     let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         metadata => metadata?,
@@ -92,7 +92,7 @@ fn close_all(path: &Path) -> io::Result<()> {
     }
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
-            close_all(&entry?.path())?;
+            restrict_tree(&entry?.path())?;
         }
     }
     Ok(())
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_keeps_is_closed_to_others() {
+    fn data_directory_is_restricted_to_its_owner() {
         let root = tempfile::tempdir().expect("a directory");
         let data = root.path().join("data");
         fs::create_dir_all(data.join("log")).expect("there is room");
@@ -128,7 +128,7 @@ mod tests {
             open_to_all(&path, before);
         }
         open_to_all(&data, 0o755);
-        close(&data).expect("it is ours");
+        restrict(&data).expect("it is ours");
         let modes = ["", "identity", "log", "log/1.log"].map(|name| mode(&data.join(name)));
         assert_eq!(modes, [0o700, 0o600, 0o700, 0o600]);
     }
@@ -138,7 +138,7 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         fs::write(root.path().join("somebody's"), "x").expect("there is room");
         open_to_all(root.path(), 0o777);
-        let error = close(root.path()).expect_err("it is said");
+        let error = restrict(root.path()).expect_err("it is said");
         assert!(error.to_string().contains("left as it is"), "{error}");
         assert_eq!(mode(root.path()), 0o777);
     }

@@ -38,11 +38,11 @@ mod tools;
 // allocator: as that it is always asked for an alignment, and then rounds many sizes up to the next class.
 use mimalloc as _;
 
-/// What it is.
+/// The one-line description.
 const ABOUT: &str = "A strongly consistent, replicated cache: every acknowledged write survives, and \
                      every read is linearizable";
 
-/// A first minute with it.
+/// Examples for `--help`.
 const EXAMPLES: &str = "\
 Examples:
   steadfast dev                          a cluster on this machine, to try things out
@@ -108,7 +108,7 @@ enum Command {
     },
 }
 
-/// Returns the command line, without the client's options in the help of those that are none.
+/// Builds the command line, hiding client options from the help of non-client commands.
 fn command_line() -> clap::Command {
     with_tools(tool::without_empty_variables(Args::command()))
 }
@@ -152,7 +152,7 @@ fn complete(shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut completed(), "steadfast", &mut script);
     match std::io::stdout().write_all(&script) {
-        // The reader has seen enough, as `head` has.
+        // The pipe was closed, as by `head`.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
         written => written.context("the completions cannot be printed"),
     }
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_misspelt_is_told_what_was_meant() {
+    fn misspelt_words_get_suggestions() {
         for (typed, meant) in [
             (&["steadfast", "clutser", "status"][..], "cluster"),
             (&["steadfast", "cluster", "statsu"], "status"),
@@ -266,7 +266,7 @@ mod tests {
         examples(&command_line(), &mut found);
         assert!(40 < found.len(), "{found:?}");
         for example in found {
-            // What comes behind is a shell's, or a remark.
+            // The rest is shell syntax or a comment.
             let ends = ["   ", " > ", " | ", " || ", " && ", ")", "  #"];
             let end =
                 ends.iter().filter_map(|end| example.find(end)).min().unwrap_or(example.len());

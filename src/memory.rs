@@ -3,7 +3,11 @@
 //! ```text
 //!   | base | clients: a quarter | log | data | as much again: snapshots, the allocator |
 //! ```
+//!
+//! The default limit comes from the cgroups of the process: its container's or its service's.
 
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 
 use steadfast_raft::node::Settings;
@@ -11,23 +15,23 @@ use tokio::sync::Semaphore;
 
 /// The program, the history for watches, and the buffers of snapshots.
 const BASE_BYTES: u64 = 96 << 20;
-/// The part of the limit for connections and their requests: one in so many.
+/// Connections and their requests get 1/N of the limit.
 const CLIENTS_PART: u64 = 4;
-/// More than that they do not need.
+/// The cap on that share.
 const CLIENTS_BYTES_MAX: u64 = 1 << 30;
-/// What a connection is counted with, besides large requests.
+/// Estimated memory per connection, without large requests.
 const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
 const REQUESTS_PART: u64 = 16;
-/// Most bytes of large Redis commands, without a limit.
+/// Maximum bytes of large Redis commands, without a limit.
 pub(crate) const COMMANDS_BYTES_MAX: usize = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`Pool`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
-/// Times that data may be in memory: a replica that writes or installs a snapshot has two versions of it.
+/// Copies of the data to budget for: a replica holds two while it writes or installs a snapshot.
 const DATA_COPIES: u64 = 2;
-/// The part of a limit that data gets though it does not fit: one in so many.
+/// Data gets at least 1/N of the limit, even if that does not fit.
 const DATA_PART_MIN: u64 = 8;
 
 /// What clients may take of a node's memory. Clones share it.
@@ -80,7 +84,7 @@ fn clients_bytes(limit_bytes: u64) -> u64 {
     CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_PART)
 }
 
-/// Returns how much data fits beside all else.
+/// Returns the memory left for data.
 fn room_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
     limit_bytes.saturating_sub(BASE_BYTES + clients_bytes(limit_bytes)).saturating_sub(log_bytes)
         / DATA_COPIES
@@ -91,7 +95,7 @@ pub(crate) fn data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
     room_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_PART_MIN)
 }
 
-/// Says why the settings cannot keep a node within a limit, if they cannot.
+/// Explains why the settings cannot keep a node within a limit, if so.
 pub(crate) fn misfit(limit_bytes: u64, settings: &Settings) -> Option<String> {
     let room_bytes = room_bytes(limit_bytes, settings.log_memory_bytes_max);
     let data_bytes = settings.memory_bytes_max.filter(|bytes| room_bytes < *bytes)?;
@@ -100,6 +104,38 @@ pub(crate) fn misfit(limit_bytes: u64, settings: &Settings) -> Option<String> {
         "a memory limit of {limit}MiB has room for {room}MiB of data, but memory_max is {data}MiB: under load \
          this node may exceed the limit; raise it, or lower memory_max or log_memory_bytes_max"
     ))
+}
+
+/// Limits from here on mean unlimited: cgroup v1 has no other way to say so.
+const NONE_FROM_BYTES: u64 = 1 << 60;
+
+/// Returns the lowest cgroup memory limit, if any.
+pub(crate) fn cgroup_limit_bytes() -> Option<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    lowest_limit(&groups, Path::new("/sys/fs/cgroup"))
+}
+
+/// `groups` has a line for each hierarchy, `ID:CONTROLLERS:GROUP`, without controllers for version 2.
+fn lowest_limit(groups: &str, root: &Path) -> Option<u64> {
+    let limits = groups.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (hierarchy, file) = match controllers {
+            "" => (root.to_owned(), "memory.max"),
+            _ if controllers.split(',').any(|it| it == "memory") => {
+                (root.join("memory"), "memory.limit_in_bytes")
+            }
+            _ => return None,
+        };
+        // Ancestor groups apply too. If the host's path does not exist in the container, the root
+        // is the container's group.
+        let all = Path::new(group.trim_start_matches('/')).ancestors();
+        let limits = all.filter_map(|group| {
+            let limit = fs::read_to_string(hierarchy.join(group).join(file)).ok()?;
+            limit.trim().parse().ok().filter(|bytes| *bytes < NONE_FROM_BYTES)
+        });
+        limits.min()
+    });
+    limits.min()
 }
 
 #[cfg(test)]
@@ -128,5 +164,28 @@ mod tests {
         assert_eq!(parts(None), (u32::MAX, 1_024, 128));
         assert_eq!(parts(Some(2 << 30)), (4_096, 32, 32));
         assert_eq!(parts(Some(64 << 20)), (128, 16, 16));
+    }
+
+    #[test]
+    fn the_lowest_limit_of_either_version_counts() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let limit = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
+            fs::write(path, text).expect("a file");
+        };
+        let found = |groups: &str| lowest_limit(groups, root.path());
+        assert_eq!(found("0::/\n"), None);
+        limit("memory.max", "max\n");
+        limit("a.slice/memory.max", "2000\n");
+        limit("a.slice/b.service/memory.max", "max\n");
+        limit("a.slice/c.service/memory.max", "1000\n");
+        assert_eq!(found("0::/\n"), None);
+        assert_eq!(found("0::/a.slice/b.service\n"), Some(2000));
+        assert_eq!(found("0::/a.slice/c.service\n"), Some(1000));
+        limit("memory/memory.limit_in_bytes", "9223372036854771712\n");
+        assert_eq!(found("3:cpu,memory:/\n0::/\n"), None);
+        limit("memory/memory.limit_in_bytes", "3000\n");
+        assert_eq!(found("5:cpuset:/\n4:memory:/docker/0123\n"), Some(3000), "the host's name");
     }
 }

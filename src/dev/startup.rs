@@ -1,4 +1,4 @@
-//! From nothing to a healthy cluster.
+//! Starts the nodes, bootstraps the cluster and waits until it is healthy.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep};
 
 use super::place::{Place, Shape};
 use super::process::Node;
-use super::{Access, typed_program};
+use super::{Access, program_name};
 
 /// How long until the cluster must be healthy.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Time between two looks at it.
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All nodes, and how to ask them.
 #[derive(Debug)]
@@ -41,17 +41,17 @@ pub(super) struct StartedCluster {
 }
 
 impl Nodes {
-    /// Asks the nodes that can answer for what they know.
+    /// Collects a report from the running nodes.
     pub(super) async fn report(&self) -> Report {
         let endpoints = self.each.iter().filter(|node| node.answers()).map(Node::endpoint);
         Report::of(ask(&self.client, &endpoints.collect::<BTreeSet<_>>()).await)
     }
 
-    /// Notices which nodes have ended by themselves, and returns what there is to say about that.
+    /// Reaps nodes that exited by themselves and returns messages about them.
     pub(super) fn reap(&mut self) -> Option<String> {
         let ended = |node: &mut Node| {
             let how = node.reap()?;
-            let (id, log, words) = (node.id, node.log.display(), node.last_words());
+            let (id, log, words) = (node.id, node.log.display(), node.log_tail());
             Some(format!("node {id} ended by itself: {how}. The end of {log}:\n{words}"))
         };
         let all: Vec<_> = self.each.iter_mut().filter_map(ended).collect();
@@ -94,47 +94,51 @@ pub(super) fn nodes(
     Ok(Nodes { client, each })
 }
 
-/// Starts all nodes, founds their cluster, and waits until it is healthy.
-pub(super) async fn raise(nodes: &mut Nodes, shape: Shape) -> anyhow::Result<StartedCluster> {
+/// Starts all nodes, bootstraps the cluster, and waits until it is healthy.
+pub(super) async fn start_cluster(
+    nodes: &mut Nodes,
+    shape: Shape,
+) -> anyhow::Result<StartedCluster> {
     let started = Instant::now();
     for node in &mut nodes.each {
         node.start().with_context(|| format!("node {} cannot be started", node.id))?;
     }
-    let deadline = started + PATIENCE;
+    let deadline = started + STARTUP_TIMEOUT;
     until(nodes, deadline, "all nodes answer", |report| report.silent.is_empty()).await?;
     let peers = nodes.each.iter().map(|node| node.peer.to_string()).collect();
     let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
-    let founded = found(nodes, &request, deadline).await.context("the cluster is not founded")?;
+    let founded =
+        bootstrap(nodes, &request, deadline).await.context("the cluster is not founded")?;
     let report = until(nodes, deadline, "the cluster is healthy", |it| {
-        // Beside those that hold keys there is the meta shard.
+        // The data shards plus the meta shard.
         it.meets(Goal::Healthy) && it.shards.len() == 1 + shape.shards as usize
     })
     .await?;
     Ok(StartedCluster { report, took: started.elapsed(), founded })
 }
 
-/// Founds the cluster. Returns whether it was not there before.
-async fn found(
+/// Bootstraps the cluster. Returns whether it is new.
+async fn bootstrap(
     nodes: &mut Nodes,
     request: &InitRequest,
     deadline: Instant,
 ) -> Result<bool, ClientError> {
     loop {
         match nodes.client.init(request).await {
-            // All nodes have answered before, so the machine has much else to do.
+            // All nodes responded earlier, so the machine is just overloaded.
             Err(error)
                 if error.exit() == Exit::Unavailable
                     && nodes.reap().is_none()
                     && Instant::now() < deadline =>
             {
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
             founded => return Ok(founded?.founded),
         }
     }
 }
 
-/// Waits until the nodes say so.
+/// Waits until the cluster reaches the goal.
 async fn until(
     nodes: &mut Nodes,
     deadline: Instant,
@@ -154,11 +158,11 @@ async fn until(
             let words = nodes
                 .each
                 .iter()
-                .map(|node| format!("\nthe end of {}:\n{}", node.log.display(), node.last_words()));
+                .map(|node| format!("\nthe end of {}:\n{}", node.log.display(), node.log_tail()));
             let words = words.collect::<String>();
-            bail!("not so within {PATIENCE:?}: {what}. Missing: {missing}{words}");
+            bail!("not so within {STARTUP_TIMEOUT:?}: {what}. Missing: {missing}{words}");
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -169,7 +173,7 @@ pub(super) fn welcome(
     place: &Place,
     access: &Access,
 ) -> String {
-    let program = typed_program();
+    let program = program_name();
     let path = place.path().display();
     let kept = match place {
         Place::Kept(_) => "kept there",

@@ -1,21 +1,20 @@
-//! Room for clients: for their connections, and for answers that they have not taken yet.
+//! Limits on client connections and on responses that clients have not read yet.
 //!
-//! Idle and slow clients are ordinary, and cost others nothing: who needs least makes room.
+//! Idle and slow clients are normal and must not hurt others, so they are disconnected first.
 //!
 //! ```text
 //!   connections   0 ................. connections_max ................. + SPARE
-//!                 for anybody       | who was idle longest is let go. While nobody is
-//!                                   | idle, the rest is for probes and operators
+//!                 for any client    | the longest-idle one is evicted. If none is idle,
+//!                                   | the rest is reserved for probes and operators
 //!
-//!   answers       0 ................. ANSWERS_BYTES_MAX ............... MANY_BYTES_MAX
-//!                 pages get shorter | who has been taking one answer    | answers about many keys
-//!                                   | for longest is cut off            | have one value each
+//!   responses     0 ................. ANSWERS_BYTES_MAX ............... MANY_BYTES_MAX
+//!                 pages get shorter | the slowest reader is            | multi-key responses
+//!                                   | disconnected                     | carry one value each
 //! ```
 //!
-//! What every request pays for this are two numbers, stored when it begins and when its answer is
-//! over. Who was idle longest is found when somebody must go: clients are listed by a time that is
-//! never later than that since which they are idle, and who turns out to have asked for something
-//! since is listed anew.
+//! A request pays two stores for this: one when it starts and one when its response ends. The
+//! longest-idle client is found lazily: clients are indexed by a lower bound of their idle time
+//! stamp, and one that turns out to have been active since is re-indexed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,35 +31,35 @@ use tokio::time::{Instant, timeout};
 use super::problem::unavailable;
 use crate::memory::Memory;
 
-/// Most connections of clients, where the system lets this process have as many files.
+/// Maximum client connections, if the file descriptor limit allows.
 const CONNECTIONS_MAX: u32 = 10_000;
-/// Connections beyond the most, for probes and operators.
+/// Extra connections reserved for probes and operators.
 const SPARE: u32 = 64;
-/// How long a client may think about its next request, or its first, before it can be let go.
+/// Minimum idle time before a connection may be evicted.
 const IDLE_MIN: Duration = Duration::from_secs(1);
-/// Time between two looks for somebody who is idle, where there was nobody.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause between searches for an idle client after one found none.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Most bytes of large answers that wait for their clients. Past it the slowest is cut off.
+/// Maximum bytes of large responses awaiting their clients. Beyond it the slowest client is disconnected.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
-/// Past so many, answers about many keys have no room for more than one value.
+/// Beyond this, multi-key responses carry only one value.
 const MANY_BYTES_MAX: usize = 128 << 20;
-/// How many pages with values are read at once. Each shard gives one value at least, though only one of
-/// them all may fit.
+/// Maximum concurrent reads of pages with values. Each shard returns at least one value, even if
+/// only one fits.
 const PAGES_MAX: usize = 8;
-/// How long a page waits for others. Where those wait for a shard without a leader, it is not held up.
-const TURN_MAX: Duration = Duration::from_secs(1);
-/// The part of what is left of [`ANSWERS_BYTES_MAX`] that one page may have: one in so many.
+/// Maximum wait for a page permit, so that pages stuck on a leaderless shard do not block others.
+const PAGE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// One page may use 1/N of what is left of [`ANSWERS_BYTES_MAX`].
 const PAGE_PART: usize = 4;
 /// Bytes that a page may always have.
 const PAGE_BYTES_MIN: usize = 64 << 10;
-/// How long nobody is cut off, however much waits.
-const TAKING_MIN: Duration = Duration::from_secs(10);
+/// Grace period before a slow reader may be disconnected.
+const SLOW_READER_GRACE: Duration = Duration::from_secs(10);
 
-/// What [`Client`] stores in place of a time: now it is not so.
-const NOT: u64 = u64::MAX;
+/// Sentinel for "unset" in [`Client`]'s time stamps.
+const UNSET: u64 = u64::MAX;
 
-/// The room that there is.
+/// The connection and response budgets.
 #[derive(Debug)]
 pub(crate) struct Capacity {
     pub(super) memory: Memory,
@@ -69,50 +68,50 @@ pub(crate) struct Capacity {
     /// Times are counted from here, in microseconds.
     began: Instant,
     connections: Mutex<Connections>,
-    /// Bytes of answers that clients have not taken, and of pages that are being read.
+    /// Bytes of unsent responses and of pages being read.
     answers_bytes: AtomicUsize,
     pages: Semaphore,
 }
 
-/// Everybody who has a connection.
+/// All connected clients.
 #[derive(Debug, Default)]
 struct Connections {
-    /// By the time of [`Client::listed`], and a number that tells equal ones apart.
+    /// Keyed by [`Client::listed`] and a tie-breaker.
     listed: BTreeMap<(u64, u64), Arc<Client>>,
     next: u64,
-    /// When nobody was found idle.
-    in_vain: Option<Instant>,
+    /// When a search last found no idle client.
+    last_failed_search: Option<Instant>,
 }
 
-/// A client's connection, as far as it matters to others.
+/// The shared state of one connection.
 #[derive(Debug)]
 pub(super) struct Client {
     /// Where it comes from.
     pub(super) address: IpAddr,
-    /// All other room was taken when it came: it may look and operate, once, and nothing else.
+    /// It has a reserved slot, good for one probe or operator request.
     pub(super) is_spare: bool,
     capacity: Arc<Capacity>,
     came: u64,
-    /// Since when it asks for nothing.
+    /// Since when it has been idle.
     idle_since: AtomicU64,
-    /// Under which time it is listed.
+    /// Its key in the idle index.
     listed: AtomicU64,
     number: u64,
-    /// Since when it has been taking a large answer, and how large that is.
-    taking_since: AtomicU64,
+    /// Since when it has been reading a large response, and that response's size.
+    sending_since: AtomicU64,
     taking_bytes: AtomicUsize,
     is_cut: AtomicBool,
     must_go: Notify,
 }
 
-/// A client's place. Dropping it gives it back.
+/// A connection slot, released on drop.
 #[derive(Debug)]
 pub(super) struct ConnectionSlot {
     client: Arc<Client>,
     _place: OwnedSemaphorePermit,
 }
 
-/// The room of an answer that is being made. Others count with it until this is dropped.
+/// Memory reserved for a response being built, released on drop.
 #[derive(Debug)]
 pub(super) struct Share {
     capacity: Arc<Capacity>,
@@ -120,7 +119,7 @@ pub(super) struct Share {
 }
 
 impl Capacity {
-    /// Returns the room in a process that may have so many files open, or any number.
+    /// Sizes the budgets for this file descriptor limit, if any.
     pub(crate) fn new(files: Option<u64>, memory: Memory) -> Arc<Self> {
         let connections_max = connections_max(files);
         if connections_max < CONNECTIONS_MAX {
@@ -149,39 +148,39 @@ impl Capacity {
         self.connections_max
     }
 
-    /// Waits for a place.
+    /// Waits for a connection slot.
     pub(super) async fn place(&self) -> OwnedSemaphorePermit {
         loop {
-            if let Some(place) = self.free_place() {
+            if let Some(place) = self.try_slot() {
                 return place;
             }
-            self.let_one_go();
-            let place = timeout(LOOK_INTERVAL, Arc::clone(&self.places).acquire_owned()).await;
+            self.evict_idle();
+            let place = timeout(POLL_INTERVAL, Arc::clone(&self.places).acquire_owned()).await;
             if let Ok(place) = place {
                 return place.expect("nothing closes this semaphore");
             }
         }
     }
 
-    /// Returns a place, if there is one.
-    pub(super) fn free_place(&self) -> Option<OwnedSemaphorePermit> {
+    /// Returns a free slot, if any.
+    pub(super) fn try_slot(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }
 
-    /// Waits until everybody has gone. Nobody finds a place meanwhile.
+    /// Waits until all connections are closed, admitting no new ones.
     pub(super) async fn emptied(&self) {
         let all = self.places.acquire_many(self.connections_max + SPARE).await;
         drop(all.expect("nothing closes this semaphore"));
     }
 
-    /// Takes a client in.
+    /// Registers a client.
     pub(super) fn enter(
         self: &Arc<Self>,
         address: IpAddr,
         place: OwnedSemaphorePermit,
     ) -> ConnectionSlot {
         let is_full = self.places.available_permits() < SPARE as usize;
-        let is_spare = is_full && !self.let_one_go();
+        let is_spare = is_full && !self.evict_idle();
         let now = self.now();
         let mut connections = self.connections();
         let number = connections.next;
@@ -194,7 +193,7 @@ impl Capacity {
             idle_since: AtomicU64::new(now),
             listed: AtomicU64::new(now),
             number,
-            taking_since: AtomicU64::new(NOT),
+            sending_since: AtomicU64::new(UNSET),
             taking_bytes: AtomicUsize::new(0),
             is_cut: AtomicBool::new(false),
             must_go: Notify::new(),
@@ -203,10 +202,10 @@ impl Capacity {
         ConnectionSlot { client, _place: place }
     }
 
-    /// Lets the client go that has been idle for longest. Returns whether there is one.
-    pub(super) fn let_one_go(&self) -> bool {
+    /// Evicts the longest-idle client. Returns whether there was one.
+    pub(super) fn evict_idle(&self) -> bool {
         let mut connections = self.connections();
-        if connections.in_vain.is_some_and(|looked| looked.elapsed() < LOOK_INTERVAL) {
+        if connections.last_failed_search.is_some_and(|looked| looked.elapsed() < POLL_INTERVAL) {
             return false;
         }
         let (now, idle_min) = (self.now(), micros(IDLE_MIN));
@@ -222,21 +221,21 @@ impl Capacity {
                 client.must_go.notify_one();
                 return true;
             }
-            let listed = if idle_since == NOT { now } else { idle_since };
+            let listed = if idle_since == UNSET { now } else { idle_since };
             client.listed.store(listed, Relaxed);
             connections.listed.insert((listed, number), client);
         }
-        connections.in_vain = Some(Instant::now());
+        connections.last_failed_search = Some(Instant::now());
         false
     }
 
-    /// Waits until few others read a page with values; not for long.
+    /// Waits briefly for a permit to read a page with values.
     pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        let turn = timeout(TURN_MAX, self.pages.acquire()).await;
+        let turn = timeout(PAGE_WAIT_MAX, self.pages.acquire()).await;
         turn.ok().map(|turn| turn.expect("nothing closes this semaphore"))
     }
 
-    /// Returns the room of the next page: a part of what is left.
+    /// Reserves memory for the next page: a fraction of what is left.
     pub(super) fn page(self: &Arc<Self>) -> Share {
         let left = ANSWERS_BYTES_MAX.saturating_sub(self.answers_bytes.load(Relaxed));
         let bytes = (left / PAGE_PART).clamp(PAGE_BYTES_MIN, limits::PAGE_BYTES_MAX);
@@ -244,22 +243,24 @@ impl Capacity {
         Share { capacity: Arc::clone(self), bytes: AtomicUsize::new(bytes) }
     }
 
-    /// Returns the room of an answer that takes it value by value.
+    /// Returns a reservation that grows value by value.
     pub(super) fn values(self: &Arc<Self>) -> Share {
         Share { capacity: Arc::clone(self), bytes: AtomicUsize::new(0) }
     }
 
-    /// Cuts those off who have been taking their answers for longest, until `excess` bytes are free.
-    fn cut_slowest(&self, mut excess: usize) {
-        let Some(since) = self.now().checked_sub(micros(TAKING_MIN)) else { return };
+    /// Disconnects the slowest readers until `excess` bytes are free.
+    fn disconnect_slowest(&self, mut excess: usize) {
+        let Some(since) = self.now().checked_sub(micros(SLOW_READER_GRACE)) else { return };
         let connections = self.connections();
         let mut slow: Vec<_> = connections
             .listed
             .values()
-            .map(|client| (client.taking_since.load(Relaxed), client))
-            .filter(|(taking_since, client)| *taking_since <= since && !client.is_cut.load(Relaxed))
+            .map(|client| (client.sending_since.load(Relaxed), client))
+            .filter(|(sending_since, client)| {
+                *sending_since <= since && !client.is_cut.load(Relaxed)
+            })
             .collect();
-        slow.sort_by_key(|(taking_since, _)| *taking_since);
+        slow.sort_by_key(|(sending_since, _)| *sending_since);
         for (_, client) in slow {
             if excess == 0 {
                 return;
@@ -281,52 +282,52 @@ impl Capacity {
 }
 
 impl Client {
-    /// Notes that it asks for something.
-    pub(super) fn asks(&self) {
-        self.idle_since.store(NOT, Relaxed);
+    /// Records the start of a request.
+    pub(super) fn begin_request(&self) {
+        self.idle_since.store(UNSET, Relaxed);
     }
 
-    /// Notes that it has its answer.
-    pub(super) fn is_answered(&self) {
+    /// Records the end of a response.
+    pub(super) fn end_request(&self) {
         self.idle_since.store(self.capacity.now(), Relaxed);
     }
 
-    /// Whether it asks for nothing now.
+    /// Whether no request is in progress.
     pub(super) fn is_idle(&self) -> bool {
-        self.idle_since.load(Relaxed) != NOT
+        self.idle_since.load(Relaxed) != UNSET
     }
 
-    /// Whether it has never asked for anything.
+    /// Whether it has never sent a request.
     pub(super) fn is_silent(&self) -> bool {
         self.idle_since.load(Relaxed) == self.came
     }
 
-    /// Notes how many bytes of a large answer wait for it.
-    pub(super) fn takes(&self, bytes: usize) {
-        self.has_taken();
+    /// Records the size of a large pending response.
+    pub(super) fn begin_large_response(&self, bytes: usize) {
+        self.end_large_response();
         self.taking_bytes.store(bytes, Relaxed);
-        self.taking_since.store(self.capacity.now(), Relaxed);
+        self.sending_since.store(self.capacity.now(), Relaxed);
         let all = self.capacity.answers_bytes.fetch_add(bytes, Relaxed) + bytes;
         if ANSWERS_BYTES_MAX < all {
-            self.capacity.cut_slowest(all - ANSWERS_BYTES_MAX);
+            self.capacity.disconnect_slowest(all - ANSWERS_BYTES_MAX);
         }
     }
 
-    /// Notes that none do any more.
-    pub(super) fn has_taken(&self) {
+    /// Records that the large response was sent.
+    pub(super) fn end_large_response(&self) {
         let bytes = self.taking_bytes.swap(0, Relaxed);
         if 0 < bytes {
-            self.taking_since.store(NOT, Relaxed);
+            self.sending_since.store(UNSET, Relaxed);
             self.capacity.answers_bytes.fetch_sub(bytes, Relaxed);
         }
     }
 
-    /// Waits until it must go, for the sake of others.
-    pub(super) async fn must_go(&self) {
+    /// Waits until the connection is evicted.
+    pub(super) async fn evicted(&self) {
         self.must_go.notified().await;
     }
 
-    /// Whether it must go at once, in the midst of an answer.
+    /// Whether it must be closed at once, even mid-response.
     pub(super) fn is_cut(&self) -> bool {
         self.is_cut.load(Relaxed)
     }
@@ -354,7 +355,7 @@ impl Share {
         u32::try_from(self.bytes.load(Relaxed)).expect("a few MiB")
     }
 
-    /// Takes room for a value, if there is any. For a first one there always is.
+    /// Reserves memory for a value. The first always succeeds.
     pub(super) fn take(&self, bytes: usize) -> bool {
         let is_first = self.bytes.load(Relaxed) == 0;
         if !is_first && MANY_BYTES_MAX < self.capacity.answers_bytes.load(Relaxed) + bytes {
@@ -372,16 +373,16 @@ impl Drop for Share {
     }
 }
 
-/// Returns how many connections there may be beside all other files.
+/// Returns the connection limit that leaves descriptors for other files.
 fn connections_max(files: Option<u64>) -> u32 {
     let Some(files) = files else { return CONNECTIONS_MAX };
-    // Where there are very few, both get half.
+    // With a very low limit, each gets half.
     let left = files - limits::FILES_RESERVED.min(files / 2);
     let left = u32::try_from(left).unwrap_or(u32::MAX).saturating_sub(SPARE);
     left.clamp(1, CONNECTIONS_MAX)
 }
 
-/// Says that a client found no room but for probes and operators.
+/// The error for a regular request on a reserved connection.
 pub(super) fn taken() -> Box<Problem> {
     let detail = "all connections that this node may have are in use".to_owned();
     let hint = "wait and retry, or use fewer connections; probes and /v1/cluster are answered";
@@ -401,7 +402,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns room for three clients.
+    /// Returns a capacity of three clients.
     fn small() -> Arc<Capacity> {
         Capacity::new(Some(2 * u64::from(SPARE + 3)), Memory::new(None))
     }
@@ -410,8 +411,8 @@ mod tests {
         capacity.enter(IpAddr::from([127, 0, 0, 1]), capacity.place().await)
     }
 
-    fn must_go(connections: &[ConnectionSlot]) -> Vec<bool> {
-        connections.iter().map(|slot| slot.must_go().now_or_never().is_some()).collect()
+    fn evicted(connections: &[ConnectionSlot]) -> Vec<bool> {
+        connections.iter().map(|slot| slot.evicted().now_or_never().is_some()).collect()
     }
 
     #[test]
@@ -425,7 +426,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_was_idle_longest_makes_room() {
+    async fn longest_idle_client_is_evicted() {
         let capacity = small();
         let mut connections = Vec::new();
         for _ in 0..3 {
@@ -433,36 +434,36 @@ mod tests {
             advance(SECOND).await;
         }
         // The first has asked since, and the second is still being answered.
-        connections[0].asks();
-        connections[0].is_answered();
-        connections[1].asks();
+        connections[0].begin_request();
+        connections[0].end_request();
+        connections[1].begin_request();
         advance(SECOND).await;
         connections.push(enter(&capacity).await);
-        assert_eq!(must_go(&connections), [false, false, true, false]);
+        assert_eq!(evicted(&connections), [false, false, true, false]);
         connections.push(enter(&capacity).await);
-        assert_eq!(must_go(&connections), [true, false, false, false, false]);
+        assert_eq!(evicted(&connections), [true, false, false, false, false]);
         assert!(connections.iter().all(|slot| !slot.is_spare));
         // The others have only just come, or are busy.
         connections.push(enter(&capacity).await);
         assert!(connections[5].is_spare);
-        assert_eq!(must_go(&connections), [false; 6]);
+        assert_eq!(evicted(&connections), [false; 6]);
         advance(SECOND).await;
         connections.push(enter(&capacity).await);
-        assert_eq!(must_go(&connections), [false, false, false, true, false, false, false]);
+        assert_eq!(evicted(&connections), [false, false, false, true, false, false, false]);
         drop(connections);
         assert!(!enter(&capacity).await.is_spare);
         assert!(capacity.connections().listed.is_empty(), "nobody is remembered");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_for_a_place_gets_that_of_an_idle_client() {
+    async fn waiting_client_gets_an_idle_clients_slot() {
         let capacity = small();
         let mut connections = Vec::new();
         for _ in 0..SPARE + 3 {
             connections.push(enter(&capacity).await);
         }
         let (next, ()) = tokio::join!(enter(&capacity), async {
-            connections[0].must_go().await;
+            connections[0].evicted().await;
             connections.remove(0);
         });
         assert!(!next.is_spare, "others are idle, too");
@@ -489,13 +490,13 @@ mod tests {
         }
         let began = Instant::now();
         let (next, ()) = tokio::join!(capacity.turn(), async {
-            advance(TURN_MAX / 2).await;
+            advance(PAGE_WAIT_MAX / 2).await;
             drop(turns.pop());
         });
-        assert!(next.is_some() && began.elapsed() < TURN_MAX, "it follows another");
+        assert!(next.is_some() && began.elapsed() < PAGE_WAIT_MAX, "it follows another");
         let began = Instant::now();
         assert!(capacity.turn().await.is_none());
-        assert!(TURN_MAX <= began.elapsed(), "it waited in vain");
+        assert!(PAGE_WAIT_MAX <= began.elapsed(), "it waited in vain");
     }
 
     #[tokio::test(start_paused = true)]
@@ -515,14 +516,14 @@ mod tests {
         let capacity = small();
         let connections = [enter(&capacity).await, enter(&capacity).await, enter(&capacity).await];
         for slot in &connections {
-            slot.takes(15 << 20);
+            slot.begin_large_response(15 << 20);
             advance(4 * SECOND).await;
         }
-        assert_eq!(must_go(&connections), [false; 3], "nobody was slow when there was too much");
-        connections[2].takes(15 << 20);
-        assert_eq!(must_go(&connections), [true, false, false]);
+        assert_eq!(evicted(&connections), [false; 3], "nobody was slow when there was too much");
+        connections[2].begin_large_response(15 << 20);
+        assert_eq!(evicted(&connections), [true, false, false]);
         assert!(connections[0].is_cut());
-        connections.iter().for_each(|slot| slot.has_taken());
+        connections.iter().for_each(|slot| slot.end_large_response());
         assert_eq!(capacity.answers_bytes.load(Relaxed), 0);
     }
 }

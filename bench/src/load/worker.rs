@@ -1,7 +1,7 @@
-//! A thread that plays many clients.
+//! A thread that drives many clients.
 //!
-//! Each answer costs the generator one read and one write: what a client asks next is sent at once. Nothing
-//! is allocated on the way, and the clock is read once for all answers that came together.
+//! Each response costs the generator one read and one write, because the next request is sent at
+//! once. The hot path does not allocate, and reads the clock once per batch of responses.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -22,14 +22,14 @@ use crate::target::Target;
 use crate::units;
 use crate::wire::{Asked, Garbage, Verdict, Wire, Wrong};
 
-/// How long a client rests whose connection broke, so that a dead server is not asked without pause.
+/// Back-off after a broken connection.
 const REST: Nanos = 100 * MILLISECOND;
 /// Events that are taken at once.
 const EVENTS: usize = 1_024;
 /// Bytes that are read at once.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What all threads of a load go by.
+/// The configuration shared by all threads of a load.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan<'a> {
     pub(super) target: &'a Target,
@@ -45,7 +45,7 @@ pub(super) struct Plan<'a> {
     /// Where what came of requests is gathered, at each tick.
     pub(super) gathered: &'a Mutex<Tally>,
     pub(super) tick: Nanos,
-    /// Someone wants it to end.
+    /// Set to interrupt the load.
     pub(super) stop: &'a AtomicBool,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Worker<'a> {
     /// Those whose connection broke, and until when they rest.
     resting: VecDeque<(Nanos, usize)>,
     tally: Tally,
-    ear: Poller,
+    poller: Poller,
     buffer: Vec<u8>,
     /// What was decrypted of it.
     plain: Vec<u8>,
@@ -78,8 +78,8 @@ impl<'a> Worker<'a> {
         (keys, random): (Keys, SmallRng),
         (mut clients, links): (Vec<Client>, usize),
     ) -> io::Result<Self> {
-        let ear = Poller::new()?;
-        clients.iter_mut().try_for_each(|client| client.open(ear.registry()))?;
+        let poller = Poller::new()?;
+        clients.iter_mut().try_for_each(|client| client.open(poller.registry()))?;
         Ok(Self {
             plan,
             pace,
@@ -90,20 +90,20 @@ impl<'a> Worker<'a> {
             clients,
             links,
             tally: Tally::new(),
-            ear,
+            poller,
             buffer: vec![0; BUFFER_BYTES],
             plain: Vec::new(),
         })
     }
 
-    /// Carries out its part. Returns how much processor time that took.
+    /// Executes its part. Returns how much processor time that took.
     pub(super) fn run(mut self) -> io::Result<Nanos> {
         let mut events = Events::with_capacity(EVENTS);
         let mut next_tick = self.tick_after(clock::now());
         loop {
             let now = clock::now();
             if next_tick <= now {
-                self.look_after(now);
+                self.housekeeping(now);
                 next_tick = self.tick_after(now);
             }
             self.begin_idle(now);
@@ -112,9 +112,9 @@ impl<'a> Worker<'a> {
             }
             let is_free = !self.idle.is_empty() && !self.pace.is_over(now);
             let due = is_free.then(|| self.pace.due(now));
-            self.ear.wait(&mut events, due, next_tick)?;
+            self.poller.wait(&mut events, due, next_tick)?;
             for event in &events {
-                self.hear(event);
+                self.handle_event(event);
             }
         }
         self.finish();
@@ -135,8 +135,8 @@ impl<'a> Worker<'a> {
         (now - phase) / tick * tick + tick + phase
     }
 
-    /// Does what need not be done for each request.
-    fn look_after(&mut self, now: Nanos) {
+    /// Periodic housekeeping.
+    fn housekeeping(&mut self, now: Nanos) {
         for id in 0..self.clients.len() {
             let client = &self.clients[id];
             if !client.is_idle() && client.began + self.plan.timeout <= now {
@@ -209,7 +209,7 @@ impl<'a> Worker<'a> {
             if server.is_none() {
                 // Noted first, so that it is counted if there is no connection.
                 client.asked.push_back((asked, due));
-                if !client.choose(to, self.ear.registry())? && !wire.greeting.is_empty() {
+                if !client.choose(to, self.poller.registry())? && !wire.greeting.is_empty() {
                     client.out.extend_from_slice(&wire.greeting);
                     client.asked.push_front((Asked::Greeting, due));
                 }
@@ -228,8 +228,8 @@ impl<'a> Worker<'a> {
         Ok(server.is_some())
     }
 
-    /// Attends to a connection on which something happened.
-    fn hear(&mut self, event: &Event) {
+    /// Handles an event on a connection.
+    fn handle_event(&mut self, event: &Event) {
         if event.token() == TIMER {
             return;
         }
@@ -264,7 +264,7 @@ impl<'a> Worker<'a> {
                     let fresh = self.clients[id].decrypt(&buffer[..length], &mut plain);
                     let done = fresh
                         .map_err(|error| broken(&error))
-                        .and_then(|fresh| self.judge(id, fresh, is_last, now));
+                        .and_then(|fresh| self.check_responses(id, fresh, is_last, now));
                     done.map(|is_done| (is_done, is_last || !is_all(length)))
                 }
                 Err(error) => Err(broken(&error)),
@@ -287,9 +287,15 @@ impl<'a> Worker<'a> {
         (self.buffer, self.plain) = (buffer, plain);
     }
 
-    /// Takes the answers among received bytes. Returns whether they were the last that the client waits
-    /// for. `is_last`: the server has closed the connection behind them.
-    fn judge(&mut self, id: usize, fresh: &[u8], is_last: bool, now: Nanos) -> Result<bool, Wrong> {
+    /// Parses the received responses. Returns whether the batch is complete. `is_last`: the server
+    /// closed the connection after them.
+    fn check_responses(
+        &mut self,
+        id: usize,
+        fresh: &[u8],
+        is_last: bool,
+        now: Nanos,
+    ) -> Result<bool, Wrong> {
         let client = &mut self.clients[id];
         let wire = &self.plan.wires[client.server()];
         let mut joined = std::mem::take(&mut client.partial);
@@ -327,7 +333,7 @@ impl<'a> Worker<'a> {
         Ok(true)
     }
 
-    /// Counts all that a client waits for as failed, and lets it begin anew after a rest.
+    /// Counts all that a client waits for as failed, and lets it begin again after a rest.
     fn fail(&mut self, id: usize, wrong: &Wrong, now: Nanos) {
         let client = &mut self.clients[id];
         // What went wrong behind the last answer is one failure, too.

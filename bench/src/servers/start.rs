@@ -1,5 +1,5 @@
-//! How servers are started: as their makers tell to, on loopback, and so that a write is on the disks of two of
-//! three before it is acknowledged.
+//! Starts each kind of server as its documentation recommends, on loopback, with a write durable on
+//! two of three nodes before it is acknowledged.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,15 +9,14 @@ use steadfast_cli::api::routing::Routing;
 use steadfast_cli::command::tool;
 
 use super::process::{NOT_FOR_SERVERS, Server, Start};
-use super::spec::{Kind, Spec};
-use super::{Fleet, Listener, Site, ports};
+use super::{Fleet, Kind, Listener, Site, Spec, ports};
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
 use crate::target::{Endpoint, Route, read_tls};
 use crate::wire::Protocol;
 use crate::{machine, units};
 
-/// Starts nodes of ours, founds their cluster, and waits until leaders are where they are meant to be.
+/// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
 pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     let program =
         program(spec, "steadfast", "build it, or name it by --with steadfast:binary=PATH")?;
@@ -49,7 +48,7 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
         let mut arguments = words(&["start", "--http", &http[node], "--peer", &peer[node]]);
         arguments.extend([OsString::from("--data"), folder.join("data").into()]);
         let mut environment: Vec<_> =
-            // By variables: a script can take them away for a release that does not know them.
+            // As variables, so a wrapper script can drop those that an older release does not know.
             vec![
                 ("STEADFAST_REDIS".to_owned(), redis[node].clone()),
                 ("STEADFAST_REDIS_CLUSTER".to_owned(), cluster[node].clone()),
@@ -72,16 +71,16 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
     site.until(&mut servers, "all shards should be led by the node that is preferred", || {
         settled(&endpoints[0], spec.shards)
     })?;
-    let door = |protocol, route, endpoints| Listener { protocol, route, endpoints };
-    let doors = vec![
-        door(Protocol::Http, None, endpoints),
-        door(Protocol::Redis, Some(Route::Any), resolve(&redis)?),
-        door(Protocol::Redis, Some(Route::Leader), resolve(&cluster)?),
+    let listener = |protocol, route, endpoints| Listener { protocol, route, endpoints };
+    let listeners = vec![
+        listener(Protocol::Http, None, endpoints),
+        listener(Protocol::Redis, Some(Route::Any), resolve(&redis)?),
+        listener(Protocol::Redis, Some(Route::Leader), resolve(&cluster)?),
     ];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
+    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
-/// Returns an error as long as leaders are still on their way to the nodes that should lead.
+/// Returns an error until leadership is balanced.
 fn settled(node: &Endpoint, shards: u32) -> Result<(), String> {
     let routing = node.ask("/v1/routing", None, "")?;
     let routing: Routing = serde_json::from_slice(&routing).map_err(|error| error.to_string())?;
@@ -137,8 +136,8 @@ pub(super) fn etcd(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     site.until(&mut servers, "all members of etcd should be healthy", || {
         endpoints.iter().try_for_each(|member| member.ask("/health", None, "").map(drop))
     })?;
-    let doors = vec![Listener { protocol: Protocol::Etcd, route: None, endpoints }];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
+    let listeners = vec![Listener { protocol: Protocol::Etcd, route: None, endpoints }];
+    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
 /// Starts a Redis: with replicas, all of which write each change to their disks before they answer; or alone,
@@ -168,8 +167,8 @@ pub(super) fn redis(spec: &Spec, site: &Site<'_>, replicas: u16) -> Result<Fleet
         let online = state.matches("state=online").count();
         if online == usize::from(replicas) { Ok(()) } else { Err(format!("{online} are")) }
     })?;
-    let doors = vec![Listener { protocol: Protocol::Redis, route: None, endpoints }];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, doors })
+    let listeners = vec![Listener { protocol: Protocol::Redis, route: None, endpoints }];
+    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
 /// Starts the bare server.
@@ -186,14 +185,14 @@ pub(super) fn bare(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     site.until(&mut servers, "the bare server should answer", || {
         endpoints[0].ask("/livez", None, "").map(drop)
     })?;
-    let doors = vec![Listener { protocol: Protocol::Http, route: None, endpoints }];
-    Ok(Fleet { name, kind: spec.kind, servers, doors })
+    let listeners = vec![Listener { protocol: Protocol::Http, route: None, endpoints }];
+    Ok(Fleet { name, kind: spec.kind, servers, listeners })
 }
 
-/// Ends the last server of a fleet of ours in order, and starts it again.
+/// Gracefully restarts the last server of a steadfast fleet.
 pub(super) fn again(fleet: &mut Fleet, site: &Site<'_>) -> Result<Nanos, BenchError> {
     let none = || BenchError::usage("only nodes of steadfast are started again", "see --help");
-    let endpoint = fleet.doors.first().and_then(|door| door.endpoints.last()).cloned();
+    let endpoint = fleet.listeners.first().and_then(|listener| listener.endpoints.last()).cloned();
     let (server, endpoint) = fleet.servers.last_mut().zip(endpoint).ok_or_else(none)?;
     if fleet.kind != Kind::Steadfast {
         return Err(none());

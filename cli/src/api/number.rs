@@ -1,7 +1,7 @@
-//! Numbers of 64 bits in JSON.
+//! 64-bit integers in JSON.
 //!
-//! Many readers of JSON take every number for a double and lose digits beyond 2^53. So they are
-//! written as strings, and read as either.
+//! Many JSON parsers use doubles and lose digits beyond 2^53, so these are written as strings and
+//! accepted as either.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display};
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_number_is_refused() {
+    fn invalid_numbers_are_rejected() {
         for text in ["1.5", "true", "null", "\"x\"", "\"\"", "[]", "9223372036854775808"] {
             assert!(serde_json::from_str::<Exact<i64>>(text).is_err(), "{text}");
         }

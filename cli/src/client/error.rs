@@ -1,4 +1,4 @@
-//! Why a call has no answer, and what that says about its outcome.
+//! Client errors, and what each implies about the request's outcome.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ pub enum ClientError {
         /// What it said.
         problem: Box<Problem>,
     },
-    /// The answer is none of a steadfast node.
+    /// The response did not come from a steadfast node.
     #[error("{endpoint} {why}; is it a steadfast node?")]
     Strange {
         /// Where it came from.
@@ -68,7 +68,7 @@ pub enum Error {
     /// A call has no answer.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// There is no token to show.
+    /// The token cannot be loaded.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// A text is no duration.
@@ -95,10 +95,10 @@ impl ClientError {
     /// Sorts out why a request was not answered.
     pub(super) fn from_send(endpoint: &str, mutates: bool, error: &reqwest::Error) -> Self {
         let endpoint = endpoint.to_owned();
-        if error.is_connect() || is_turned_away(&deepest(error)) {
-            return Self::Unreachable { tried: vec![(endpoint, deepest(error))] };
+        if error.is_connect() || is_certificate_rejected(&root_cause(error)) {
+            return Self::Unreachable { tried: vec![(endpoint, root_cause(error))] };
         }
-        let why = match deepest(error) {
+        let why = match root_cause(error) {
             _ if error.is_timeout() => "no answer in time".to_owned(),
             // Each node has both ports, and they are easily mixed up.
             why if why == NO_HTTP => {
@@ -109,7 +109,7 @@ impl ClientError {
         Self::NoAnswer { endpoint, why, mutates }
     }
 
-    /// Whether nothing has begun because the cluster has changed since the plan was made.
+    /// Whether a change was rejected because its plan is outdated.
     pub fn is_of_old_plan(&self) -> bool {
         matches!(self, Self::Problem { problem, .. } if problem.code == code::PLAN_OUTDATED)
     }
@@ -144,14 +144,14 @@ impl ClientError {
     pub fn advice(&self) -> String {
         match self {
             Self::BadEndpoint { .. } => "--endpoint 127.0.0.1:7301".to_owned(),
-            Self::Unreachable { tried } if tried.iter().any(|(_, why)| is_turned_away(why)) => {
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| is_certificate_rejected(why)) => {
                 "--cert FILE, or STEADFAST_CERT: a certificate for clients that the nodes believe, with its key"
                     .to_owned()
             }
             Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains("for name")) => {
                 "--endpoint with one of the names that the node's certificate has".to_owned()
             }
-            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(NO_BELIEF)) => {
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(UNTRUSTED)) => {
                 "--ca FILE, or STEADFAST_CA: the CA that signs the certificates of the nodes".to_owned()
             }
             Self::Unreachable { .. } => {
@@ -174,21 +174,21 @@ impl ClientError {
     }
 }
 
-/// What is said of an answer that does not begin as one.
+/// The message for a response that is not HTTP.
 const NO_HTTP: &str = "invalid HTTP version parsed";
 
-/// What is said of a node whose certificate nobody vouches for.
-const NO_BELIEF: &str = "invalid peer certificate";
+/// The message for an untrusted server certificate.
+const UNTRUSTED: &str = "invalid peer certificate";
 
-/// Whether a node has refused a client's certificate, or wants one. It says so in the handshake, after which the
-/// client may have sent a request already: that was not read.
-fn is_turned_away(why: &str) -> bool {
+/// Whether a node rejected or required a client certificate. That happens in the handshake, so any
+/// request already sent was not read.
+fn is_certificate_rejected(why: &str) -> bool {
     let alert = why.strip_prefix("received fatal alert: ");
     alert.is_some_and(|alert| alert.contains("Certificate") || alert == "UnknownCA")
 }
 
-/// Returns the innermost reason, which is the one that says something.
-pub(super) fn deepest(error: &dyn std::error::Error) -> String {
+/// Returns the root cause, which is the informative one.
+pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
         deepest = source;

@@ -1,5 +1,4 @@
-//! The commands: what was typed becomes an [`Output`], or an error with an
-//! exit code. One file per command.
+//! The CLI commands: each turns its arguments into an [`Output`], or an error with an exit code.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -23,16 +22,12 @@ pub mod cache;
 pub mod cluster;
 pub mod export;
 pub mod import;
-pub mod namespace;
 pub mod node;
-pub mod placement;
 pub mod read;
 pub mod shard;
 mod text;
 pub mod tool;
 pub mod users;
-pub mod version;
-pub mod watch;
 pub mod write;
 
 #[cfg(test)]
@@ -107,7 +102,7 @@ impl Globals {
         if ca.or(cert).is_none() {
             return Ok(Client::new(&self.endpoints, self.timeout)?);
         }
-        // Who names none does not mean those without TLS.
+        // With TLS options, the default endpoints use TLS too.
         let usual =
             ENDPOINTS_DEFAULT.map(|endpoint| endpoint.trim_start_matches("http://").to_owned());
         let is_usual = self.endpoints == ENDPOINTS_DEFAULT;
@@ -126,14 +121,14 @@ pub enum Command {
     #[command(subcommand, long_about = node::HELP)]
     Node(node::Node),
     /// Stop replicas from moving, and let them move again
-    #[command(subcommand, long_about = placement::HELP)]
-    Placement(placement::Placement),
+    #[command(subcommand, long_about = node::PLACEMENT_HELP)]
+    Placement(node::Placement),
     /// Show how the cluster does as a cache
     #[command(subcommand, long_about = cache::HELP)]
     Cache(cache::Cache),
     /// Give key prefixes their own quota, eviction policy and time to live
-    #[command(subcommand, long_about = namespace::HELP)]
-    Namespace(namespace::Namespace),
+    #[command(subcommand, long_about = cache::NAMESPACE_HELP)]
+    Namespace(cache::Namespace),
     /// Look at single shards, move their leaders, snapshot them
     #[command(subcommand, long_about = shard::HELP)]
     Shard(shard::Shard),
@@ -159,8 +154,8 @@ pub enum Command {
     #[command(long_about = read::LIST_HELP)]
     List(read::List),
     /// Print changes of keys as they happen
-    #[command(long_about = watch::HELP)]
-    Watch(watch::Watch),
+    #[command(long_about = read::WATCH_HELP)]
+    Watch(read::Watch),
     /// Show which keys are largest, or used most
     #[command(long_about = cache::KEYS_HELP)]
     Keys(cache::Keys),
@@ -186,8 +181,8 @@ pub enum Command {
     #[command(long_about = import::HELP)]
     Import(import::Import),
     /// Print the version of this program, and that of a node if one can be reached
-    #[command(long_about = version::HELP)]
-    Version(version::Version),
+    #[command(long_about = cluster::VERSION_HELP)]
+    Version(cluster::Version),
 }
 
 /// Why a command failed.
@@ -196,7 +191,7 @@ pub enum CommandError {
     /// The call failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// There is no token to show.
+    /// The token cannot be loaded.
     #[error(transparent)]
     Token(#[from] TokenError),
     /// A file for TLS cannot be used.
@@ -210,7 +205,7 @@ pub enum CommandError {
         /// What to type instead.
         advice: String,
     },
-    /// No node of a cluster said anything about shards.
+    /// No node reported any shards.
     #[error("{headline}")]
     Unseen {
         /// What was seen instead.
@@ -234,7 +229,7 @@ pub enum CommandError {
     },
     /// A key did not appear in time.
     #[error("there is no such key after {}", duration::format_ms(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX)))]
-    NotThere {
+    NotAppeared {
         /// How long was waited for it.
         waited: Duration,
     },
@@ -267,12 +262,12 @@ pub enum CommandError {
 }
 
 impl Command {
-    /// Carries out the command, prints its result, and returns what to exit with.
+    /// Executes the command, prints its result, and returns the exit code.
     pub fn run(self, globals: &Globals) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("this machine can make an event queue and a timer");
         let output = runtime.block_on(self.output(globals));
-        // A name that is still looked up, of a node that was not needed, holds up nobody.
+        // Do not wait for the DNS lookup of a node that was not needed.
         runtime.shutdown_background();
         end(output, globals)
     }
@@ -313,7 +308,7 @@ impl CommandError {
         match self {
             Self::Client(error) | Self::Import { error, .. } => error.exit(),
             Self::Cut { .. } => Exit::Unexpected,
-            Self::Unchanged { .. } | Self::NotThere { .. } => Exit::WaitDeadline,
+            Self::Unchanged { .. } | Self::NotAppeared { .. } => Exit::WaitDeadline,
             Self::Usage { .. } | Self::Token(_) | Self::Tls(_) => Exit::Usage,
             Self::Unseen { .. } => Exit::Unavailable,
             Self::Refused { .. } => Exit::Refused,
@@ -331,10 +326,14 @@ impl CommandError {
                     if in_doubt { "and some after it may be" } else { "and nothing after it" };
                 let advice = "correct what it names, then the same command with --resume; standard input \
                               cannot be resumed, but a file that has it can be imported anew";
-                return told(self, &format!("all up to that line is imported, {rest}"), advice);
+                return format_error(
+                    self,
+                    &format!("all up to that line is imported, {rest}"),
+                    advice,
+                );
             }
-            Self::Cut { state, advice, .. } => return told(self, state, advice),
-            Self::Unchanged { .. } | Self::NotThere { .. } => {
+            Self::Cut { state, advice, .. } => return format_error(self, state, advice),
+            Self::Unchanged { .. } | Self::NotAppeared { .. } => {
                 (state(Exit::WaitDeadline), "the same command waits again".to_owned())
             }
             Self::Usage { advice, .. } | Self::Refused { advice, .. } => {
@@ -353,11 +352,11 @@ impl CommandError {
             }
             Self::NoSuchShard { .. } => (state(Exit::NotFound), "steadfast shard list".to_owned()),
         };
-        told(self, state, &advice)
+        format_error(self, state, &advice)
     }
 }
 
-/// Prints what came of a command, and returns what to exit with.
+/// Prints the result of a command, and returns the exit code.
 pub fn end(result: Result<Output, CommandError>, globals: &Globals) -> ExitCode {
     let exit = match result {
         Ok(output) => finish(&output, globals),
@@ -369,8 +368,8 @@ pub fn end(result: Result<Output, CommandError>, globals: &Globals) -> ExitCode 
     exit.into()
 }
 
-/// Returns an error with what state it leaves, and what to do next.
-fn told(error: &CommandError, state: &str, advice: &str) -> String {
+/// Formats an error with the resulting state and advice.
+fn format_error(error: &CommandError, state: &str, advice: &str) -> String {
     let next = if advice.is_empty() { String::new() } else { format!("\n  next   {advice}") };
     format!("error: {error}\n  state  {state}{next}")
 }
@@ -399,12 +398,12 @@ fn finish(output: &Output, globals: &Globals) -> Exit {
     let mut stdout = std::io::stdout().lock();
     let style = Style::of_stdout(globals.no_color);
     let written = output.write(globals.output, style, &mut stdout).and_then(|()| stdout.flush());
-    if let Some(talk) = output.talk().filter(|_| !globals.quiet) {
+    if let Some(talk) = output.remarks().filter(|_| !globals.quiet) {
         say(&talk);
     }
     match written {
         Ok(()) => output.exit(),
-        // The reader has seen enough, as `head` has.
+        // The pipe was closed, as by `head`.
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => output.exit(),
         Err(error) => {
             say(&format!("error: the result cannot be printed: {error}"));
@@ -413,7 +412,7 @@ fn finish(output: &Output, globals: &Globals) -> Exit {
     }
 }
 
-/// Talks to the person, if someone listens. `text` may hold what a key or a node says.
+/// Prints to standard error, escaped on a terminal because `text` may contain keys or server messages.
 fn say(text: &str) {
     let mut stderr = std::io::stderr();
     let text =

@@ -17,12 +17,9 @@ use crate::exit::Exit;
 pub mod cache;
 pub mod data;
 pub mod membership;
-mod namespace;
-pub(crate) mod nodes;
-pub mod skipped;
 pub mod stopped;
 pub mod style;
-mod tables;
+pub(crate) mod tables;
 mod topology;
 pub mod users;
 pub mod visible;
@@ -67,22 +64,22 @@ pub enum Output {
     Membership(Membership),
     /// Who may do what.
     Access(users::Access),
-    /// A cluster exists.
+    /// A cluster was bootstrapped.
     Founded {
         /// Which one.
         answer: InitAnswer,
         /// How many nodes it has.
         count: usize,
     },
-    /// Which keys go when a node is full.
+    /// The eviction policy.
     Eviction(Eviction),
     /// These are the namespaces.
     Namespaces(NamespacesView),
-    /// How the cluster does as a cache.
+    /// Cache statistics.
     Cache(CacheReport),
     /// Keys that are largest, or used most.
     TopKeys(TopReport),
-    /// How the cluster is.
+    /// The cluster's status.
     Status(Report),
     /// Who leads and who follows.
     Topology(Report),
@@ -149,8 +146,8 @@ impl Output {
         }
     }
 
-    /// Returns what to say beside the result.
-    pub fn talk(&self) -> Option<String> {
+    /// Returns the message for standard error.
+    pub fn remarks(&self) -> Option<String> {
         match self {
             Self::Read { key, read, .. } if read.found.is_none() => {
                 Some(format!("there is no key {}", visible::line(key)))
@@ -177,10 +174,10 @@ impl Output {
             Self::Cache(CacheReport { silent, .. }) | Self::TopKeys(TopReport { silent, .. }) => {
                 cache::missing(silent)
             }
-            Self::Data(data) => data.talk(),
-Self::Access(access) => access.talk(),
-            Self::Stopped(stopped) => stopped.talk(),
-            Self::Membership(membership) => membership.talk(),
+            Self::Data(data) => data.remarks(),
+Self::Access(access) => access.remarks(),
+            Self::Stopped(stopped) => stopped.remarks(),
+            Self::Membership(membership) => membership.remarks(),
             Self::Read { .. }
             | Self::Eviction(_) | Self::Namespaces(_)
             | Self::Stored { .. }
@@ -234,13 +231,13 @@ Self::Access(access) => access.talk(),
             Self::Membership(membership) => membership.write_table(style, out),
             Self::Founded { answer, .. } => writeln!(out, "cluster {}", answer.cluster),
             Self::Eviction(eviction) => writeln!(out, "{}", eviction.policy),
-            Self::Namespaces(view) => writeln!(out, "{}", namespace::table(view, style)),
+            Self::Namespaces(view) => writeln!(out, "{}", cache::namespace_table(view, style)),
             Self::Cache(report) => writeln!(out, "{}", report.table(style)),
             Self::TopKeys(report) => writeln!(out, "{}", report.table(style)),
             Self::Status(report) => tables::status(report, style, out),
             Self::Topology(report) => topology::write(report, style, out),
             Self::Waited { report, .. } => tables::headline(report, style, out),
-            Self::Nodes(view) => writeln!(out, "{}", nodes::table(view, style)),
+            Self::Nodes(view) => writeln!(out, "{}", tables::node_list(view, style)),
             Self::Shards(shards) => writeln!(out, "{}", tables::shards(shards, style)),
             Self::Shard(shard) => tables::shard(shard, style, out),
             Self::Transferred(answer) => {
@@ -273,7 +270,7 @@ Self::Access(access) => access.talk(),
             Self::Membership(membership) => membership.raw(),
             Self::Founded { answer, .. } => answer.cluster.clone().into_bytes(),
             Self::Eviction(eviction) => eviction.policy.clone().into_bytes(),
-            Self::Namespaces(view) => namespace::raw(view),
+            Self::Namespaces(view) => cache::namespace_names(view),
             Self::Cache(report) => {
                 report.hit_ratio.map(|ratio| ratio.to_string()).unwrap_or_default().into_bytes()
             }
@@ -385,7 +382,7 @@ fn json_facts(facts: &Facts) -> Value {
     })
 }
 
-/// Adds bytes under `name`, or as base64url under `name` and 64 where they are no text.
+/// Adds bytes under `name`, or as base64url under `name` and 64 where they are not UTF-8.
 fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match shown(bytes) {
         Shown::Text(text) => object[name] = json!(text),

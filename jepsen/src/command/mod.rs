@@ -19,7 +19,7 @@ pub mod test_all;
 /// What it does, in a line.
 pub const ABOUT: &str = "Break a cluster and see whether it keeps its promises";
 
-/// What `--help` says first.
+/// The long help text.
 pub const HELP: &str = "\
 Breaks a cluster, and sees whether it keeps its promises.
 
@@ -57,10 +57,10 @@ pub enum Command {
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// A run was asked for that there cannot be.
+    /// The run's options are invalid.
     #[error("{0}")]
     Asked(String),
-    /// There is nothing to run nodes with.
+    /// The server binary was not found.
     #[error(transparent)]
     NoProgram(#[from] NotFound),
     /// A run did not come to its end.
@@ -69,7 +69,7 @@ pub enum CommandError {
     /// A folder holds no run.
     #[error("{0} holds no history: there is no {file}", file = folder::HISTORY)]
     NoRun(PathBuf),
-    /// The history means nothing.
+    /// The history is malformed.
     #[error("{path}: {source}")]
     History {
         /// The file.
@@ -77,7 +77,7 @@ pub enum CommandError {
         /// What is wrong.
         source: HistoryError,
     },
-    /// The settings mean nothing.
+    /// The settings are malformed.
     #[error("{path}: {source}")]
     Settings {
         /// The file.
@@ -90,14 +90,14 @@ pub enum CommandError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         source: io::Error,
     },
 }
 
 impl Command {
-    /// Carries out the command, prints its result, and returns what to exit with. `endpoints`: those
-    /// that were typed.
+    /// Executes the command, prints its result, and returns the exit code. `endpoints`: those that
+    /// were typed.
     pub fn run(self, globals: &Globals, endpoints: Option<&[String]>) -> ExitCode {
         let done = match self {
             Self::Run(run) => run.run(globals, endpoints),
@@ -154,12 +154,12 @@ impl CommandError {
     }
 }
 
-/// Prints talk. That nobody listens any more keeps no run from being checked.
+/// Prints to standard error. A closed pipe must not stop the check.
 pub(crate) fn say(text: &str) {
     drop(writeln!(io::stderr(), "{text}"));
 }
 
-/// Prints data. A reader that has seen enough, as `head` has, changes nothing of what was found.
+/// Prints to standard output. A closed pipe does not change the verdict.
 pub(crate) fn print(text: &str) {
     let mut stdout = io::stdout().lock();
     match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_earlier_does_not_outlive_a_judging_that_fails() {
+    fn failed_check_removes_earlier_results() {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let put = |name: &str, text: &str| {
             fs::write(dir.path().join(name), text).expect("there is room for a file");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_run_saw_counts_when_it_is_checked_again() {
+    fn recheck_includes_the_runs_outcome() {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let exits = |outcome: &Outcome| {
             let run = serde_json::json!({ "options": {}, "outcome": outcome }).to_string();
@@ -330,7 +330,7 @@ mod tests {
 
     /// Bug 1 of the track record: no answer was wrong, and yet the run was not right.
     #[test]
-    fn what_is_kept_of_a_bug_is_checked_as_it_was_found() {
+    fn stored_bug_gets_its_original_verdict() {
         let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/bugs/1-condemned-after-a-stall");
         let dir = tempfile::tempdir().expect("there is room for a folder");
         for name in [folder::HISTORY, folder::SETTINGS, folder::RUN] {

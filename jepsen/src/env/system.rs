@@ -1,5 +1,5 @@
-//! Programs of the system, each with the Debian package that has it, and the list of what they make outside of a
-//! run's folder.
+//! External tools with their Debian packages, and the ledger of what they create outside a run's
+//! folder.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -92,7 +92,7 @@ impl Tool {
     /// Runs it to its end while other tasks go on.
     pub async fn run(self, arguments: &[&str]) -> Result<String, ToolError> {
         let arguments: Vec<_> = arguments.iter().map(|&one| one.to_owned()).collect();
-        off_the_runtime(move || {
+        run_blocking(move || {
             self.run_now(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
         })
         .await
@@ -100,7 +100,7 @@ impl Tool {
 }
 
 /// Does what blocks on another thread.
-pub async fn off_the_runtime<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn run_blocking<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(what).await {
         Ok(done) => done,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -112,7 +112,7 @@ pub fn text(path: &Path) -> &str {
     path.to_str().expect("the run's folder was checked to be UTF-8")
 }
 
-/// Makes every sync of a process fail with EIO, from when it is taken hold of until the child is killed.
+/// Makes every sync of a process fail with EIO, from when strace attaches until the child is killed.
 pub fn fail_syncs(pid: u32) -> Result<Child, EnvError> {
     trace(pid, "inject=fdatasync,fsync:error=EIO")
 }
@@ -133,7 +133,7 @@ fn trace(pid: u32, inject: &str) -> Result<Child, EnvError> {
         .map_err(|error| cannot("strace does not start", error))
 }
 
-/// Returns whether somebody has taken hold of a process.
+/// Returns whether a tracer is attached to a process.
 pub fn is_traced(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
@@ -143,11 +143,11 @@ pub fn is_traced(pid: u32) -> bool {
 /// Where ledgers are.
 pub const LEDGERS: &str = "/run/steadfast-jepsen";
 
-/// How long what was undone may take to be gone: the system frees a loop device once nobody looks at it.
+/// How long cleanup may take: the kernel frees a loop device only after its last user.
 const GONE_MAX: Duration = Duration::from_secs(10);
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Held by whoever heals or chooses, in the folder of the ledgers.
+/// The lock file in the ledger folder, held during cleanup and address allocation.
 const LOCK: &str = "lock";
 
 /// Something outside of the run's folder.
@@ -171,15 +171,15 @@ pub enum HostChange {
     },
 }
 
-/// What a run makes outside of its folder, written down before it is made.
+/// A write-ahead record of what a run creates outside its folder.
 ///
-/// A namespace, a link or a mount outlives the process that made it. So each is noted first, in a
-/// file that is synced, and undone from there: at the end of the run, or at the start of the next
-/// run if this one was killed. The ledgers lie in a folder of their own, below `/run`, which a
-/// reboot clears as it clears what they list. A ledger goes when all that it lists is gone.
+/// Namespaces, links and mounts outlive their process. So each is first recorded in a synced file
+/// and undone from there: at the end of the run or, if it was killed, at the start of the next.
+/// Ledgers live under `/run`, which a reboot clears along with what they list. A ledger is deleted
+/// once everything in it is gone.
 ///
-/// Several runs may live side by side: one heals only what a process left that lives no more, and
-/// what two could do at a time, heal the same or choose the same network, is done in turn ([`turn`]).
+/// Runs may be concurrent: each cleans up only after dead processes, and cleanup and network
+/// allocation happen under a lock ([`turn`]).
 ///
 /// The list of what one run made.
 #[derive(Debug)]
@@ -214,8 +214,7 @@ impl Ledger {
     }
 }
 
-/// Waits until no other run heals or chooses. None does until what is returned is dropped, or this
-/// process ends.
+/// Takes the machine-wide lock, which is held until the result is dropped or this process exits.
 pub fn turn(folder: &Path) -> io::Result<File> {
     fs::create_dir_all(folder)?;
     let lock = File::options().create(true).append(true).open(folder.join(LOCK))?;
@@ -236,8 +235,8 @@ pub fn heal(folder: &Path) -> (Vec<String>, Vec<String>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
         let abandoned = match read(&path).first() {
-            Some(HostChange::Owner(owner)) => !owner.lives(),
-            // It lists nothing yet: whoever began it may be about to write its first line.
+            Some(HostChange::Owner(owner)) => !owner.is_alive(),
+            // Empty: its owner may be about to write the first line.
             _ => false,
         };
         if abandoned {
@@ -257,7 +256,7 @@ fn read(path: &Path) -> Vec<HostChange> {
 /// Lets the system do its work.
 #[expect(clippy::disallowed_methods, reason = "a run that is over has nothing else to do")]
 fn pause() {
-    std::thread::sleep(LOOK_INTERVAL);
+    std::thread::sleep(POLL_INTERVAL);
 }
 
 fn undo(path: &Path) -> Vec<String> {
@@ -310,7 +309,7 @@ impl HostChange {
         match self {
             Self::Owner(_) => None,
             Self::Process(process) => {
-                process.lives().then(|| format!("process {} lives", process.pid))
+                process.is_alive().then(|| format!("process {} lives", process.pid))
             }
             Self::Namespace(name) => {
                 let there = Path::new("/run/netns").join(name).exists();
@@ -368,12 +367,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_listed_is_undone_and_the_list_goes() {
+    fn ledger_is_undone_and_deleted() {
         let folder = folder("ledger-undo");
         let mut ledger = Ledger::begin(&folder, "r").expect("a ledger");
         let (mut child, process) = victim();
         ledger.note(&HostChange::Process(process)).expect("a line");
-        // Whoever waits for a child closes its input first, at which this one would end by itself.
+        // `wait` closes the child's input first, which would make this one exit by itself.
         let input = child.stdin.take();
         let waiter = std::thread::spawn(move || child.wait().expect("it is a child of ours"));
         ledger.undo();
@@ -385,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_lives_is_left_alone_and_one_that_died_is_healed() {
+    fn cleanup_skips_live_runs_and_undoes_dead_ones() {
         let folder = folder("ledger-heal");
         let alive = Ledger::begin(&folder, "alive").expect("a ledger");
         let (mut child, process) = victim();
@@ -397,14 +396,14 @@ mod tests {
         let (healed, left) = heal(&folder);
         assert_eq!((healed, left), (vec!["died.jsonl".to_owned()], vec![]));
         assert!(alive.path.exists() && !folder.join("died.jsonl").exists());
-        assert!(process.lives(), "another process that has the id now is none of ours");
+        assert!(process.is_alive(), "another process that has the id now is none of ours");
         child.kill().expect("it is a child of ours");
         child.wait().expect("it is a child of ours");
         fs::remove_dir_all(folder).expect("it can be removed");
     }
 
     #[test]
-    fn what_remains_is_named() {
+    fn leftovers_are_reported() {
         let (mut child, process) = victim();
         let made = HostChange::Process(process);
         assert!(made.remains().is_some());

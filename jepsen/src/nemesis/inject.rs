@@ -1,7 +1,7 @@
-//! Single faults: how each is done and undone, and what shows that it bit.
+//! Injects and heals single faults, and collects evidence that they took effect.
 //!
-//! What each returns is what goes into the history: whom it hit, and `bit` where that is decided,
-//! which for some is only when they end.
+//! Each returns its history record: the nodes affected and `bit` (whether it took effect), which
+//! some know only when healed.
 
 use std::process::Child;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use crate::observer::Observer;
 
 /// How long a single request of the harness may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for strace to take hold of a node.
+/// How long to wait for strace to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long nodes may refuse to take a snapshot before that fault is given up.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
 
 /// What undoes a fault.
@@ -39,26 +39,26 @@ pub(super) enum Active {
     Down(Vec<u32>),
     /// These nodes are paused.
     Paused(Vec<u32>),
-    /// These links are cut; so many bytes had met a cut before.
+    /// These links are cut; the count is the bytes held before.
     Cut(Vec<Link>, Option<u64>),
     /// The disk of this node is full.
     Full(u32),
     /// The disk of this node is frozen.
     Frozen(u32),
-    /// Somebody makes the syncs of this node fail.
+    /// A tracer makes this node's syncs fail.
     Failing(u32, Child),
-    /// Somebody makes the syncs of nodes slow.
+    /// Tracers make nodes' syncs slow.
     Slowed(Vec<Child>),
     /// This node was started on something that it must refuse.
     Refusing(Staged),
     /// The disk of this node is damaged, and it is down.
     Corrupted(u32),
-    /// The cluster changes who belongs to it.
+    /// A membership change is running.
     Changing(Change),
 }
 
 impl Driver {
-    /// Does it. Null: there was nobody to do it to, for all are down already.
+    /// Injects a fault. Null: it had no target, because all are down already.
     pub(super) async fn inject(&mut self, fault: Fault) -> Result<(Active, Value), EnvError> {
         self.reap();
         if fault.name.damages() {
@@ -86,10 +86,10 @@ impl Driver {
             Nemesis::DiskFreeze => self.freeze(hit[0]).await,
             Nemesis::SyncError => self.fail_syncs(hit[0]).await,
             Nemesis::SlowSync => self.slow_syncs(&hit),
-            Nemesis::OldDirectory => self.bring_back(hit[0]).await,
+            Nemesis::OldDirectory => self.restore_old_directory(hit[0]).await,
             Nemesis::DamagedLog => self.damage_log(hit[0]).await,
             Nemesis::Membership => Ok(self.change_members(hit[0], fault.change)),
-            // Target these hit is decided elsewhere.
+            // These choose their targets elsewhere.
             Nemesis::BitFlip | Nemesis::Truncate => Ok((Active::Nothing, Value::Null)),
         }
     }
@@ -104,7 +104,7 @@ impl Driver {
             }
             Active::Paused(nodes) => {
                 let went_on: Vec<_> =
-                    nodes.into_iter().filter(|&id| self.node(id).go_on()).collect();
+                    nodes.into_iter().filter(|&id| self.node(id).resume()).collect();
                 Ok(json!({ "nodes": went_on }))
             }
             Active::Cut(links, held) => {
@@ -122,8 +122,8 @@ impl Driver {
                 self.disk(id).thaw().await?;
                 Ok(json!({ "nodes": [id] }))
             }
-            Active::Failing(id, child) => self.fail_no_more(id, child),
-            Active::Slowed(children) => Ok(hurry(children)),
+            Active::Failing(id, child) => self.heal_failing_syncs(id, child),
+            Active::Slowed(children) => Ok(heal_slow_syncs(children)),
             Active::Refusing(staged) => self.unstage(staged).await,
             Active::Corrupted(id) => self.restart_corrupted(id).await,
             Active::Changing(change) => self.conclude(change),
@@ -144,7 +144,7 @@ impl Driver {
             killed.extend(self.node(id).process());
         }
         self.kill_at_once(&nodes);
-        let bit = !killed.is_empty() && killed.iter().all(|process| !process.lives());
+        let bit = !killed.is_empty() && killed.iter().all(|process| !process.is_alive());
         let pids: Vec<_> = killed.iter().map(|process| process.pid).collect();
         let evidence = json!({ "nodes": nodes, "pids": pids, "bit": bit });
         (Active::Down(nodes), evidence)
@@ -154,10 +154,10 @@ impl Driver {
     pub(super) fn kill_at_once(&mut self, nodes: &[u32]) {
         let dying: Vec<Child> =
             nodes.iter().filter_map(|&id| self.node(id).kill_at_once()).collect();
-        // Whoever is traced dies only as fast as the tracer lets it.
+        // A traced process dies only as fast as its tracer allows.
         for active in self.active_mut() {
             if let Active::Slowed(tracers) = active {
-                hurry(std::mem::take(tracers));
+                heal_slow_syncs(std::mem::take(tracers));
             }
         }
         for mut child in dying {
@@ -214,7 +214,7 @@ impl Driver {
     async fn snapshot(&self) -> Value {
         let began = Instant::now();
         let mut taken = self.take_snapshots().await;
-        while taken.is_empty() && began.elapsed() < SNAPSHOT_PATIENCE {
+        while taken.is_empty() && began.elapsed() < SNAPSHOT_TIMEOUT {
             tokio::time::sleep(SNAPSHOT_RETRY).await;
             taken = self.take_snapshots().await;
         }
@@ -259,13 +259,13 @@ impl Driver {
         let child = self.hold(fail_syncs(process.pid)?)?;
         // The node notices when it next syncs; clients see to that.
         let deadline = Instant::now() + ATTACH_MAX;
-        while process.lives() && Instant::now() < deadline {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+        while process.is_alive() && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok((Active::Failing(id, child), json!({ "nodes": [id], "pid": process.pid })))
     }
 
-    /// Notes a tracer, so that it does not outlive the run.
+    /// Records a tracer, so that it does not outlive the run.
     fn hold(&mut self, child: Child) -> Result<Child, EnvError> {
         if let Some(tracer) = Process::find(child.id()) {
             self.env.note(tracer)?;
@@ -286,21 +286,21 @@ impl Driver {
     }
 
     /// Lets syncs succeed again, and starts the node, which must have ended.
-    fn fail_no_more(&mut self, id: u32, mut child: Child) -> Result<Value, EnvError> {
+    fn heal_failing_syncs(&mut self, id: u32, mut child: Child) -> Result<Value, EnvError> {
         // Both fail only if it has ended, as it does with the node.
         drop(child.kill());
         drop(child.wait());
         let node = self.node(id);
         node.reap();
-        // It is meant to: one that goes on after that would not know what is on its disk.
+        // As intended: a node that continued would not know what is on its disk.
         let ended = if node.is_down() { node.ended.pop() } else { None };
         self.start(id)?;
         Ok(json!({ "nodes": [id], "ended": ended, "bit": ended.is_some() }))
     }
 }
 
-/// Lets syncs be as fast as they are.
-fn hurry(children: Vec<Child>) -> Value {
+/// Stops delaying syncs.
+fn heal_slow_syncs(children: Vec<Child>) -> Value {
     for mut child in children {
         // Both fail only if it has ended, as it does with its node.
         drop(child.kill());
@@ -310,7 +310,7 @@ fn hurry(children: Vec<Child>) -> Value {
 }
 
 impl Driver {
-    /// Returns the machines of those who are meant and are up.
+    /// Resolves a target to the machines that are up.
     pub(super) async fn resolve(&self, target: Target) -> Vec<u32> {
         let is_up = |id: &u32| self.env.nodes[*id as usize - 1].runs();
         let mut meant = self.meant(target).await;
@@ -339,7 +339,7 @@ impl Driver {
             Target::Node(number) => vec![member(number)],
             Target::Leader(shard) => vec![or_any(self.leader(shard).await, shard)],
             Target::Others(shard) => {
-                // Without a leader somebody must do.
+                // Without a leader, pick any node.
                 let leader = or_any(self.leader(shard).await, shard);
                 members.iter().copied().filter(|id| *id != leader).collect()
             }
@@ -417,8 +417,7 @@ pub async fn transfer(observer: &Observer, client: &Client) -> Value {
     json!({ "bit": !moved.is_empty(), "moved": moved })
 }
 
-/// Moves leaders when a schedule says so, which has nothing else. Returns how often that was, and how
-/// often one moved.
+/// Runs a schedule of leadership transfers only. Returns the attempts and the successes.
 pub async fn follow(
     schedule: &Schedule,
     observer: &Observer,
@@ -468,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_must_not_go_on_is_told_from_one_that_fails() {
+    fn refusal_to_start_is_distinguished_from_a_failure() {
         let log = "2026 INFO it starts\n2026 WARN a snapshot is read again\nError: the log in /d is damaged: x\n";
         let said = complaints(log);
         assert_eq!(said.len(), 2, "{said:?}");

@@ -1,7 +1,7 @@
-//! `POST /v1/publish` and `GET /v1/subscribe`: the channels that Redis clients have, too.
+//! `POST /v1/publish` and `GET /v1/subscribe`: Pub/Sub, on the same channels as Redis clients.
 //!
-//! Subscribers share the bytes of a message, and each encodes it a chunk at a time: a thousand of them do not make a
-//! thousand copies of a large one.
+//! Subscribers share a message's bytes and encode it one chunk at a time, so a large message is not
+//! copied per subscriber.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::{EventStream, Framing, Source};
-use crate::http::connection::Asker;
+use crate::http::connection::Caller;
 use crate::http::list::bad_parameter;
 use crate::http::problem::{forbidden, no_cluster, unavailable};
 use crate::http::query::{Name, Query};
@@ -32,7 +32,7 @@ use crate::http::{App, auth, body, control};
 /// Sends a message.
 pub(in crate::http) fn publish<'a>(
     app: &'a App,
-    _: &'a Asker,
+    _: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     let (head, body) = request.into_parts();
@@ -56,13 +56,13 @@ pub(in crate::http) fn publish<'a>(
 /// Streams messages.
 pub(in crate::http) fn subscribe<'a>(
     app: &'a App,
-    asker: &'a Asker,
+    caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     let (head, _body) = request.into_parts();
     Box::pin(async move {
         let query = Query::parse(&head.uri, &[Name::Channels, Name::Patterns])?;
-        let stream = EventStream::admit(&head.headers, &asker.draining)?;
+        let stream = EventStream::admit(&head.headers, &caller.draining)?;
         let subscription = Subscription::open(&app.node, &query, stream.framing)?;
         Ok(stream.respond(subscription.notice(ChannelEventKind::Subscribed, None), subscription))
     })
@@ -135,8 +135,8 @@ impl Subscription {
         self.framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
     }
 
-    /// Takes the next message, and writes its event up to the opening quote of the payload. No message reaches the
-    /// client another way.
+    /// Takes the next message and writes its event up to the payload's opening quote. All messages
+    /// pass through here.
     fn begin_message(&mut self, out: &mut Vec<u8>) -> Option<Payload> {
         let rights = self.node.rights().ok()?;
         let Delivery { message, pattern } = loop {

@@ -1,23 +1,31 @@
-//! A request about a key, typed: all bad input stops here.
+//! Parses a single-key request. All validation happens here.
+//!
+//! The key is everything after `/v1/kv/` (or `/v1/incr/`), percent-decoded once, and may be any
+//! bytes.
+//!
+//! The path is read raw: a router would decode it, merge slashes or reject invalid UTF-8, making
+//! distinct keys collide.
 
 use std::time::Duration;
 
 use axum::http::header::CONTENT_RANGE;
 use axum::http::{HeaderMap, Uri};
-use steadfast_cli::api::problem::Problem;
-use steadfast_cli::api::{duration, header, key};
+use bytes::Bytes;
+use steadfast_cli::api::key::{self, from_key64, needs_key64, percent_decode, to_key64};
+use steadfast_cli::api::problem::{Problem, code};
+use steadfast_cli::api::{duration, header};
 use steadfast_raft::command::Condition;
 use steadfast_raft::limits;
 use steadfast_raft::node::api::{Consistency, Route};
 use steadfast_raft::types::{Key, Revision, TtlMs};
 
+use super::body;
 use super::condition::{self, Versions};
 use super::lease::{Fetch, Times};
-use super::problem::refused;
 use super::wait::Wait;
-use super::{body, target};
 use crate::http::auth;
-use crate::http::query::{Name, Query};
+use crate::http::problem::refused;
+use crate::http::query::{Name, Query, bad_escape};
 
 const READ_PARAMETERS: [Name; 9] = [
     Name::Consistency,
@@ -30,17 +38,17 @@ const READ_PARAMETERS: [Name; 9] = [
     Name::Timeout,
     Name::Wait,
 ];
-/// How long one who misses a key may take to fetch it, and others wait for that, if the client does not say.
+/// The default lease duration and wait for `on_miss=lease`.
 const FETCH_DEFAULT: Duration = Duration::from_secs(10);
 
-/// What a client asks for.
+/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parameters {
     /// What to do.
     pub(super) operation: Operation,
-    /// How long it may take.
+    /// The timeout.
     pub(super) timeout: Duration,
-    /// What to do with it where another node leads.
+    /// Whether to forward or redirect if another node leads.
     pub(super) route: Route,
 }
 
@@ -58,22 +66,22 @@ pub(super) enum Operation {
     },
     /// Read it once it has changed, or is there.
     Wait(Wait),
-    /// Read it, or be told to fetch it.
+    /// Read it, or get a lease to fetch it.
     Fetch(Fetch),
     /// Store the body under it.
     Put {
         /// Which one.
         key: Key,
-        /// How long it lives.
+        /// The time to live.
         ttl: Option<TtlMs>,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
     /// Remove it.
     Delete {
         /// Which one.
         key: Key,
-        /// What must hold for it.
+        /// The precondition.
         condition: Condition,
     },
 }
@@ -86,7 +94,7 @@ pub(super) fn get(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Prob
     let consistency = consistency(&query)?;
     let versions = condition::of_read(headers)?;
     let longest = query.get(Name::Wait).map(|text| wait(text, consistency)).transpose()?;
-    let key = target::key(uri, key::PATH, &query)?;
+    let key = target_key(uri, key::PATH, &query)?;
     let wait = |longest| Wait { key: key.clone(), versions: versions.clone(), longest, timeout };
     let operation = match (times(&query, consistency)?, longest) {
         (Some(times), longest) => {
@@ -119,7 +127,7 @@ fn bad_wait(detail: String) -> Box<Problem> {
     refused(400, "bad-wait", "The wait cannot be used", detail, hint)
 }
 
-/// Reads what a client can do that misses the key. `None`: nothing.
+/// Parses the `on_miss` parameters. `None`: not requested.
 fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<Times>, Box<Problem>> {
     let of = |name: Name| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
@@ -161,7 +169,7 @@ fn bad_lease(detail: String) -> Box<Problem> {
     refused(400, "bad-lease", "The lease cannot be had", detail, hint)
 }
 
-/// Reads a request to store. Its body is still to be read; its length, where it says one, is checked.
+/// Parses a put and checks its declared length. The body is not read yet.
 pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
     let route = route(headers)?;
     auth::check_origin(headers)?;
@@ -169,13 +177,13 @@ pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Prob
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let ttl = query.get(Name::Ttl).map(ttl).transpose()?;
     let condition = condition::of_put(headers)?;
-    let key = target::key(uri, key::PATH, &query)?;
+    let key = target_key(uri, key::PATH, &query)?;
     check_whole(headers)?;
     body::check_length(headers, limits::VALUE_BYTES_MAX)?;
     Ok(Parameters { operation: Operation::Put { key, ttl, condition }, timeout, route })
 }
 
-/// Refuses a part of a value, which would be taken for all of it (RFC 9110, section 14.5).
+/// Rejects a partial value, which would be stored as the whole (RFC 9110, section 14.5).
 fn check_whole(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let Some(range) = headers.get(CONTENT_RANGE) else { return Ok(()) };
     let detail = format!("Content-Range: {range:?} says that the body is a part of the value");
@@ -190,7 +198,7 @@ pub(super) fn delete(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<P
     let query = query(uri, key::PATH, &[Name::Timeout])?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     let condition = condition::of_delete(headers)?;
-    let key = target::key(uri, key::PATH, &query)?;
+    let key = target_key(uri, key::PATH, &query)?;
     Ok(Parameters { operation: Operation::Delete { key, condition }, timeout, route })
 }
 
@@ -203,11 +211,11 @@ pub(super) fn query<'a>(
     if uri.query().is_none() {
         return Ok(Query::default());
     }
-    let key64: &[Name] = if target::in_path(uri, route) { &[] } else { &[Name::Key64] };
+    let key64: &[Name] = if key_in_path(uri, route) { &[] } else { &[Name::Key64] };
     Query::parse(uri, &[key64, known].concat())
 }
 
-/// Reads what a read asks for. Less is never given in its place (D6).
+/// Parses the consistency level, which is never silently weakened (D6).
 pub(in crate::http) fn consistency(query: &Query<'_>) -> Result<Consistency, Box<Problem>> {
     let max_staleness = query.get(Name::MaxStaleness);
     let min_revision = query.get(Name::MinRevision);
@@ -292,6 +300,52 @@ pub(in crate::http) fn route(headers: &HeaderMap) -> Result<Route, Box<Problem>>
             Err(refused(400, "bad-route", "This route cannot be taken", detail, hint))
         }
     }
+}
+
+/// Returns whether the path, rather than the query, names the key.
+pub(super) fn key_in_path(uri: &Uri, route: &str) -> bool {
+    uri.path().len() > route.len()
+}
+
+/// Returns the key that a target of `route` names.
+pub(super) fn target_key(uri: &Uri, route: &str, query: &Query<'_>) -> Result<Key, Box<Problem>> {
+    let bytes = match uri.path().strip_prefix(route).and_then(|rest| rest.strip_prefix('/')) {
+        Some(raw) => from_path(raw, route, uri)?,
+        None => from_query(route, query)?,
+    };
+    Key::try_from(bytes).map_err(|error| {
+        let hint = format!("name a key of that length: {route}/KEY");
+        refused(400, "bad-key", "The key cannot be used", error.to_string(), hint)
+    })
+}
+
+fn from_path(raw: &str, route: &str, uri: &Uri) -> Result<Bytes, Box<Problem>> {
+    let key = percent_decode(raw).ok_or_else(|| bad_escape(raw))?;
+    if !key.is_empty() && needs_key64(&key) {
+        return Err(needs_key64_problem(&key, route, uri));
+    }
+    Ok(Bytes::copy_from_slice(&key))
+}
+
+fn from_query(route: &str, query: &Query<'_>) -> Result<Bytes, Box<Problem>> {
+    let refuse = |detail: &str| {
+        let hint = format!("send {route}/KEY, or {route}?key64= and the base64url of the key");
+        refused(400, "bad-key64", "The key cannot be read", detail, hint)
+    };
+    let Some(text) = query.get(Name::Key64) else { return Err(refuse("no key is named")) };
+    from_key64(text.as_bytes()).map(Bytes::from).ok_or_else(|| refuse("key64 is no base64url"))
+}
+
+/// The error for a key that proxies and browsers would rewrite, with the target to use instead.
+fn needs_key64_problem(key: &[u8], route: &str, uri: &Uri) -> Box<Problem> {
+    let rest = uri.query().map(|query| format!("&{query}")).unwrap_or_default();
+    refused(
+        400,
+        code::KEY_NEEDS_KEY64,
+        "The key cannot be sent in a path",
+        "a segment of it is empty, \".\" or \"..\", which proxies and browsers rewrite",
+        format!("use {route}?key64={}{rest}", to_key64(key)),
+    )
 }
 
 #[cfg(test)]
@@ -408,14 +462,14 @@ mod tests {
             let hint = problem.hint.expect("the URL");
             let url = hint.strip_prefix("use ").expect("the URL");
             assert_eq!(url, format!("/v1/kv?key64={key64}"));
-            check_key(url, &key::from_key64(key64.as_bytes()).expect("base64"));
+            check_key(url, &from_key64(key64.as_bytes()).expect("base64"));
         }
         let problem = refused_with(&["PUT /v1/kv/a/?ttl=1s"], 400, "key-needs-key64");
         assert_eq!(problem.hint.as_deref(), Some("use /v1/kv?key64=YS8&ttl=1s"));
     }
 
     #[test]
-    fn parameters_are_known_and_said_once() {
+    fn unknown_or_repeated_parameters_are_rejected() {
         let problem = refused_with(&["GET /v1/kv/a?ttl=1s"], 400, "unknown-parameter");
         assert!(problem.detail.contains("\"ttl\""), "{}", problem.detail);
         assert_eq!(
@@ -433,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_is_what_was_asked_for_or_an_error() {
+    fn consistency_is_as_requested_or_an_error() {
         let asked = |query: &str| match parse(&[&format!("GET /v1/kv/a{query}")])
             .expect("good input")
             .operation
@@ -547,7 +601,7 @@ mod tests {
             assert_eq!(read(&[&format!("If-None-Match:{sent}")]), (known, None), "{sent}");
         }
         assert_eq!(read(&["If-None-Match:\"7\"", "If-None-Match:\"8\""]), (tags(&[7, 8]), None));
-        // Of no use is what may be only alike.
+        // Weak tags never satisfy `If-Match`.
         assert_eq!(read(&["If-Match:W/\"7\", \"8\""]), (None, tags(&[8])));
         for bad in ["7", "\"7", "\"7\" \"8\"", "w/\"7\"", "*, \"7\""] {
             refused_with(&["GET /v1/kv/a", &format!("If-None-Match:{bad}")], 400, "bad-condition");
@@ -555,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_stored_as_something_else_is_refused() {
+    fn bodies_that_would_be_stored_wrongly_are_rejected() {
         refused_with(&["PUT /v1/kv/a", "Content-Range:bytes 2-3/10"], 400, "part-of-a-value");
         for encoded in ["gzip", "identity, br", "aws-chunked"] {
             let encoded = format!("Content-Encoding:{encoded}");
@@ -600,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_that_say_they_are_too_long_are_refused_unread() {
+    fn declared_oversize_bodies_are_rejected_unread() {
         let length = |bytes: usize| format!("Content-Length:{bytes}");
         assert!(parse(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX)]).is_ok());
         refused_with(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX + 1)], 413, "too-large");

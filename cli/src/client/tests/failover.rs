@@ -1,16 +1,16 @@
-//! Nodes that do not answer cost a moment, and never a write that is sent twice.
+//! Unresponsive nodes delay a call briefly and never cause a write to be sent twice.
 
 use tokio::net::TcpSocket;
 
 use super::*;
 
-/// A node whose process stands still: its system takes connections and small requests all the same.
+/// A frozen node: its kernel still accepts connections and small requests.
 async fn frozen() -> (String, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     (format!("http://{}", listener.local_addr().expect("bound")), listener)
 }
 
-/// A node whose address does not even answer who connects: its system drops that beyond a bound.
+/// A node that drops connection attempts, because its backlog is full.
 async fn unanswered() -> (String, TcpListener, TcpStream) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
@@ -20,14 +20,14 @@ async fn unanswered() -> (String, TcpListener, TcpStream) {
     (format!("http://{address}"), listener, first)
 }
 
-/// Returns a client that takes a moment of silence for silence.
+/// Returns a client with the normal hedging delay.
 fn impatient(endpoints: &[&str]) -> Client {
     let endpoints: Vec<_> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
     Client::new(&endpoints, None).expect("good endpoints")
 }
 
 #[tokio::test]
-async fn a_node_that_stands_still_or_cannot_be_reached_is_passed_over() {
+async fn client_fails_over_from_frozen_or_unreachable_nodes() {
     let (still, _listener) = frozen().await;
     let (nowhere, _other, _first) = unanswered().await;
     let up = node(STORED).await;
@@ -72,7 +72,7 @@ async fn a_write_whose_node_falls_silent_is_sent_nowhere_else() {
     };
     let endpoints = [endpoint, other.endpoint.clone()];
     let client = Client::new(&endpoints, Some(Duration::from_millis(1))).expect("good endpoints");
-    client.seen.be_patient();
+    client.seen.disable_hedging();
     let error = tokio::select! {
         stored = put(&client) => stored.expect_err("no answer"),
         () = falls_silent => unreachable!("it stays silent"),
@@ -127,7 +127,7 @@ async fn a_busy_node_is_waited_for_and_a_silent_one_is_not() {
                 Ok(node)
             }
         };
-        client.first(&nodes, ask).await.expect("an answer")
+        client.hedged(&nodes, ask).await.expect("an answer")
     };
     assert_eq!(ask(true).await, "busy");
     assert_eq!(ask(false).await, "other");

@@ -1,4 +1,4 @@
-//! Requests go to the leader, and a table that is old fails none of them.
+//! Requests go to the leader, and a stale routing table fails none of them.
 
 use std::sync::atomic::AtomicBool;
 
@@ -55,7 +55,7 @@ fn says(answer: &'static str) -> Script {
     Box::new(move || answer.to_owned())
 }
 
-/// Says that this node leads.
+/// Reports that this node leads.
 fn led_by(node: u32) -> Script {
     let answer = STORED.replace("steadfast-leader: 2", &format!("steadfast-leader: {node}"));
     Box::new(move || answer.clone())
@@ -77,7 +77,7 @@ async fn a_request_goes_straight_to_the_leader() {
 }
 
 #[tokio::test]
-async fn an_answer_says_who_leads() {
+async fn router_learns_the_leader_from_a_response() {
     let pair = pair(1, led_by(2), led_by(2)).await;
     put(&pair.client).await.expect("the first node forwards it");
     put(&pair.client).await.expect("the leader stores it");
@@ -114,17 +114,17 @@ async fn client_repeats_reads_but_no_write_that_may_be_applied() {
 }
 
 #[tokio::test]
-async fn the_table_is_read_anew_when_the_map_has_changed() {
-    the_table_is_read_anew_after("steadfast-map-epoch: 2").await;
+async fn table_is_refreshed_when_the_map_changes() {
+    table_is_refreshed_after("steadfast-map-epoch: 2").await;
 }
 
 #[tokio::test]
-async fn the_table_is_read_anew_when_it_lacks_the_leader() {
-    the_table_is_read_anew_after("steadfast-leader: 3").await;
+async fn table_is_refreshed_when_it_lacks_the_leader() {
+    table_is_refreshed_after("steadfast-leader: 3").await;
 }
 
 /// Has the leader answer as the table says at first, and then with this header.
-async fn the_table_is_read_anew_after(header: &str) {
+async fn table_is_refreshed_after(header: &str) {
     let first = AtomicBool::new(true);
     let as_said = led_by(1)();
     let moved = as_said.replace("steadfast-leader: 1", header);
@@ -135,7 +135,7 @@ async fn the_table_is_read_anew_after(header: &str) {
     put(&pair.client).await.expect("it is stored");
     put(&pair.client).await.expect("it is stored");
     assert_eq!(pair.tables.load(Ordering::Relaxed), 1, "the first answer was as the table said");
-    // Readings keep their distance, so it may take some requests.
+    // Refreshes are rate-limited, so it may take several requests.
     let read_anew = async {
         while pair.tables.load(Ordering::Relaxed) < 2 {
             put(&pair.client).await.expect("it is stored");

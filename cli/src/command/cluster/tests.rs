@@ -119,14 +119,14 @@ fn status_uses_what_one_node_heard_when_others_are_silent() {
         shards: vec![heard(1, leader, 600), heard(7, leader, 600)],
         ..ShardsView::default()
     };
-    let all = Report::with_word(witnesses(&[1, 3]), &[told(Some(3))]);
+    let all = Report::with_peer_reports(witnesses(&[1, 3]), &[told(Some(3))]);
     let headline = "healthy: 3/3 nodes, 2/2 shards led, can lose 1 more node";
     check(&all, Verdict::Healthy, headline);
     assert_eq!(all.nodes[2].leads, 2);
     assert_eq!((all.shards[0].leader, all.shards[0].term.as_str()), (Some(3), "6.3"));
     assert_eq!(all.shards[0].replicas[&3].role, Role::Leader);
-    // What they told last is no word of the living.
-    let alone = Report::with_word(witnesses(&[]), &[told(None)]);
+    // A dead node's last report does not count.
+    let alone = Report::with_peer_reports(witnesses(&[]), &[told(None)]);
     let headline =
         "unavailable: 1/3 nodes, 0/2 shards led; a shard without a leader serves no keys";
     check(&alone, Verdict::Unavailable, headline);
@@ -148,7 +148,7 @@ fn a_dead_follower_degrades_the_cluster() {
     assert_eq!(report.shards[0].voters_up, [1, 2]);
 }
 
-/// It takes its peers milliseconds to find out, and seconds to forget when they heard it last.
+/// Peers notice a failed connection in milliseconds, but its last heartbeat stays recent for seconds.
 #[test]
 fn a_voter_does_not_count_once_a_try_to_reach_it_has_failed() {
     let mut views = [view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3])];
@@ -166,7 +166,7 @@ fn a_voter_does_not_count_once_a_try_to_reach_it_has_failed() {
 }
 
 #[test]
-fn who_has_not_joined_yet_is_missed_by_nobody() {
+fn node_that_has_not_joined_does_not_count_as_down() {
     let mut views = [1, 2].map(|node| view(node, Role::Follower, &[1, 2]));
     views[0] = view(1, Role::Leader, &[2]);
     for view in &mut views {
@@ -178,7 +178,7 @@ fn who_has_not_joined_yet_is_missed_by_nobody() {
 }
 
 #[test]
-fn the_newest_map_says_how_nodes_stand() {
+fn node_phases_come_from_the_newest_map() {
     let (mut old, mut new) = (view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3]));
     (old.map_version, old.paused) = (40, true);
     old.nodes[2].state = NodeState::Draining;
@@ -240,7 +240,7 @@ fn of_two_leaders_the_newer_counts() {
 }
 
 #[test]
-fn what_a_node_says_of_itself_is_shown() {
+fn status_shows_a_nodes_own_report() {
     let mut late = view(3, Role::Follower, &[1, 2]);
     late.unready = Some("catching up".to_owned());
     late.shards[0].applied = None;

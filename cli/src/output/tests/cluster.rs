@@ -133,7 +133,7 @@ fn topology_is_prettier_where_that_can_be_shown() {
 }
 
 #[test]
-fn status_says_what_goes_on_and_what_holds_and_how_to_undo_it() {
+fn status_shows_notices_and_how_to_undo_them() {
     let mut view = view(1, 1);
     view.paused = true;
     view.nodes[1].state = NodeState::Draining;
@@ -159,7 +159,7 @@ fn status_says_what_goes_on_and_what_holds_and_how_to_undo_it() {
         });
         serde_json::from_value(json).expect("an operation")
     };
-    report.tell(&[
+    report.add_operations(&[
         operation(38, "drain", Some(2), "done", Some("old kernel")),
         operation(39, "drain", Some(2), "done", Some("new kernel")),
         operation(40, "pause", None, "done", None),
@@ -202,7 +202,7 @@ fn nodes_say_how_many_shards_they_lead() {
 }
 
 #[test]
-fn a_shard_shows_each_replica_by_its_own_word() {
+fn shard_shows_each_replicas_own_report() {
     let shard = report(&[1, 2], 2).shards.swap_remove(1);
     let text = text(&Output::Shard(shard), PIPE);
     assert!(text.starts_with("shard s1: led by n2, term 5.2, 2/3 voters up\n"), "{text}");
@@ -214,19 +214,19 @@ fn a_shard_shows_each_replica_by_its_own_word() {
 }
 
 #[test]
-fn a_wait_that_was_in_vain_says_what_is_missing() {
+fn timed_out_wait_reports_what_is_missing() {
     let waited = |goal, nodes: &[u32]| Output::Waited {
         goal,
         waited: Duration::from_millis(2_345),
         report: report(nodes, 3),
     };
     let met = waited(Goal::Healthy, &[1, 2, 3]);
-    assert_eq!((met.exit(), met.talk().as_deref()), (Exit::Done, Some("waited 2300ms")));
+    assert_eq!((met.exit(), met.remarks().as_deref()), (Exit::Done, Some("waited 2300ms")));
     let missed = waited(Goal::Leader, &[1, 2]);
     assert_eq!(missed.exit(), Exit::WaitDeadline);
-    let talk = missed.talk().expect("it says why");
+    let talk = missed.remarks().expect("it says why");
     assert_eq!(talk, "error: not so within 2300ms: shard s2 has no leader");
-    let talk = waited(Goal::Healthy, &[1, 2]).talk().expect("it says why");
+    let talk = waited(Goal::Healthy, &[1, 2]).remarks().expect("it says why");
     let node = "node n3 is down: last heard of 4 s ago";
     assert_eq!(talk, format!("error: not so within 2300ms: shard s2 has no leader; {node}"));
     let json: Value = serde_json::from_slice(&printed(&missed, Format::Json, PIPE)).expect("JSON");
@@ -235,7 +235,7 @@ fn a_wait_that_was_in_vain_says_what_is_missing() {
 }
 
 #[test]
-fn nobody_there_has_exit_codes_of_its_own() {
+fn unreachable_cluster_has_its_own_exit_codes() {
     assert_eq!(Output::Topology(report(&[], 0)).exit(), Exit::Unavailable);
     let waited = Output::Waited {
         goal: Goal::Leader,
@@ -243,7 +243,7 @@ fn nobody_there_has_exit_codes_of_its_own() {
         report: report(&[], 0),
     };
     assert_eq!(waited.exit(), Exit::WaitDeadline);
-    assert!(waited.talk().is_some_and(|talk| talk.contains("no endpoint answered")));
+    assert!(waited.remarks().is_some_and(|talk| talk.contains("no endpoint answered")));
 }
 
 /// A node that was heard of just now, one that is gone, and one that never said anything.
@@ -304,6 +304,6 @@ fn nodes_are_listed_with_what_is_known_of_each() {
 "
         .trim_start_matches('\n'),
     );
-    assert_eq!(output.talk().as_deref(), Some("as n1 knows them"));
+    assert_eq!(output.remarks().as_deref(), Some("as n1 knows them"));
     assert_eq!(printed(&output, Format::Raw, PIPE), b"1 2 3");
 }

@@ -1,4 +1,4 @@
-//! Whole histories: the shortest that each checker must tell apart.
+//! Minimal valid and invalid histories for each checker.
 
 use std::collections::BTreeSet;
 
@@ -176,7 +176,7 @@ fn a_stale_answer_is_as_old_as_it_admits() {
 }
 
 #[test]
-fn a_stale_absence_misses_what_nothing_can_have_removed() {
+fn stale_absence_is_invalid_without_a_possible_removal() {
     // Every count is as it should be: it is the values that tell.
     let gone = |before: Script| {
         let written = before.at(20).ok(WRITE_2, &facts(2, 2, 20)).at(1_000);
@@ -204,7 +204,7 @@ fn a_stale_absence_misses_what_nothing_can_have_removed() {
 }
 
 #[test]
-fn what_was_evicted_stays_away_until_it_is_written_again() {
+fn evicted_key_stays_absent_until_rewritten() {
     let said = |script: Script, evicts: bool, checker: &str| {
         let minima = Minima { ok: 1, evictions: 1, ..Minima::default() };
         let found = check(&script.history(), &Settings { evicts, minima, ..Settings::default() });
@@ -272,7 +272,7 @@ fn checker_accepts_absence_by_open_writes_only_if_they_expire() {
     early(WRITE_2).is("ttl", "invalid", "gone 50 ms before its deadline");
     early(r#""f":"delete","key":"k""#).is("ttl", "unknown", "no key was read");
     early(&format!("{WRITE_2},\"ttl_ms\":9")).is("ttl", "unknown", "no key was read");
-    // A write for good drops the deadline.
+    // A write without a ttl drops the deadline.
     let dropped = || written().ok(WRITE_2, &facts(2, 2, 1_010));
     let kept = dropped().ok(READ, &read(2, 2, 2, 9_000));
     kept.is("ttl", "unknown", "no key was read after it had expired");
@@ -313,7 +313,7 @@ fn checker_accepts_absence_only_after_an_open_write_can_expire() {
 }
 
 #[test]
-fn what_is_said_to_be_left_ends_by_the_deadline() {
+fn reported_ttl_ends_by_the_deadline() {
     let with_ttl = format!("{WRITE_1},\"ttl_ms\":100");
     let written = || begin().ok(&with_ttl, &facts(1, 1, 1_000));
     let left = |ms: u64| format!("{},\"ttl_ms\":{ms}", read(1, 1, 1, 1_040));
@@ -322,13 +322,13 @@ fn what_is_said_to_be_left_ends_by_the_deadline() {
     gone(written().ok(READ, &left(1))).is("ttl", "valid", "");
     gone(written().ok(READ, &left(61))).is("ttl", "invalid", "61 ms are said to be left, where");
     gone(written().ok(READ, &left(0))).is("ttl", "invalid", "0 ms are said to be left");
-    let for_good = written().ok(WRITE_2, &facts(2, 2, 1_010));
-    let said = for_good.ok(READ, &format!("{},\"ttl_ms\":5", read(2, 2, 2, 1_020)));
+    let without_ttl = written().ok(WRITE_2, &facts(2, 2, 1_010));
+    let said = without_ttl.ok(READ, &format!("{},\"ttl_ms\":5", read(2, 2, 2, 1_020)));
     said.is("ttl", "invalid", "5 ms are said to be left of what has no deadline");
 }
 
 #[test]
-fn a_refusal_shows_what_the_key_is() {
+fn failed_cas_counts_as_a_read() {
     let cas = |counts_on: u64, old: &str| {
         let cas = format!("\"f\":\"cas\",\"key\":\"k\",\"value\":[{old},9]");
         let revision =
@@ -350,7 +350,7 @@ fn a_refusal_shows_what_the_key_is() {
     old().is("monotonic", "invalid", "the count of shard 1 goes back from 2 to 1");
     let absent = || refused(written(), cas(2, "2"), &facts(0, 2, 21));
     absent().is("linearizable", "invalid", "a read missed a write");
-    // Refused with the version that it counted on, or as absent although that was asked for.
+    // Refused with the version that it expected, or as absent although that was asked for.
     let why = "it was refused, although the key had the very version";
     refused(written(), cas(2, "2"), &facts(2, 2, 21)).is("certificate", "invalid", why);
     refused(begin(), cas(0, "null"), &facts(0, 0, 21)).is("certificate", "invalid", why);
@@ -365,7 +365,7 @@ fn a_refusal_shows_what_the_key_is() {
 }
 
 #[test]
-fn a_set_keeps_what_was_added() {
+fn set_keeps_added_elements() {
     let add = |value: u64| format!("\"f\":\"add\",\"key\":\"e{value}\",\"value\":{value}");
     let all = |seen: &str| format!("\"value\":{seen}");
     let added = || begin().ok(&add(1), "").ok(&add(2), "");
@@ -390,7 +390,7 @@ fn a_set_keeps_what_was_added() {
 }
 
 #[test]
-fn what_is_healed_serves_again() {
+fn shards_must_serve_after_the_heal() {
     let broken = || {
         let written = begin().ok(WRITE_1, &facts(1, 1, 10));
         written.fault("fault", r#"{"name":"kill","nodes":[2],"bit":true}"#)
@@ -429,7 +429,7 @@ fn replicas_of_one_entry_have_one_state() {
     look(apart(), &n(1, 7, 2, "ac")).is("replicas", "invalid", "n1 has aa of term 2.1, n1 ac");
     let silent = format!("{},{},{{\"node\":3}}", n(1, 7, 2, "aa"), n(2, 7, 2, "aa"));
     look(begin(), &silent).is("replicas", "unknown", "shard 1 on n3");
-    // What was equal before the healing says nothing of later.
+    // What was equal before the heal says nothing of later.
     let healed = || {
         let equal = both(n(1, 7, 2, "aa"), n(2, 7, 2, "aa"));
         equal.fault("heal", r#"{"name":"kill"}"#)
@@ -451,7 +451,7 @@ fn green_needs_work_and_evidence() {
     let toothless = "nothing shows that the kill at 2 ms did anything";
     worked(r#"{"name":"kill","bit":false}"#).is("coverage", "unknown", toothless);
     worked(r#"{"name":"kill"}"#).is("coverage", "unknown", toothless);
-    // What the cluster refused counts for nothing, and against nobody.
+    // A change that the cluster rejected counts neither way.
     let refused = worked(r#"{"name":"kill","void":"409 change-conflict"}"#).history();
     assert_eq!(check(&refused, &Settings::default()).verdict, Verdict::Valid);
     let mut asked = Settings::default();
@@ -526,7 +526,7 @@ fn coverage_sees_a_fault_without_effect_beside_a_lasting_one() {
 }
 
 #[test]
-fn what_a_history_lacks_is_missed() {
+fn coverage_notices_gaps_in_a_history() {
     let mark = r#""process":"observer","type":"info","f":"end""#;
     let compared = |node: u32| {
         let told = r#""as_of":[7,"1.1"],"hash":"aa""#;
@@ -555,7 +555,7 @@ fn what_a_history_lacks_is_missed() {
     let silent = work().event(&compared(2)).event(mark);
     let silent = said(silent, Minima { nodes: nodes.clone(), ..all() });
     assert_eq!(silent, "hashes of states told by n1 in the end: 0 where 1 are the least");
-    // What was told before the healing is not of the end.
+    // What was told before the heal is not of the end.
     let early = work().event(&compared(1)).at(1_000);
     let early = early.fault("heal", r#"{"name":"kill"}"#).event(mark);
     assert!(said(early, Minima { nodes, ..all() }).contains("told by n1 in the end"));
@@ -588,7 +588,7 @@ fn added() -> Script {
 }
 
 #[test]
-fn pages_together_hold_what_was_added() {
+fn pages_together_hold_all_added_elements() {
     page(added(), "null", "[1,10,2,3]", false).is("set", "valid", "");
     let two = |first: &str, second: &str| {
         let first_page = page(added(), "null", first, true);
@@ -701,7 +701,7 @@ fn each_increment_is_counted_once() {
     // Counted twice, or although it was refused.
     increment(two(), 4).is("counter", "invalid", "it was told 4, where 2 increments can have");
     count(refused(two()), 3).is("counter", "invalid", "it was told 3, where 2 increments can have");
-    // What nobody knows the outcome of may count, once, at any time.
+    // An indeterminate increment may count once, at any time.
     let unknown = || info(open(two()));
     count(unknown(), 2).is("counter", "valid", "");
     count(unknown(), 3).is("counter", "valid", "");

@@ -1,8 +1,7 @@
-//! A server that runs: its keys in the order of `SCAN`, page by page.
+//! Reads a live Redis server with `SCAN`, page by page.
 //!
-//! It is only read. A key's value and the time it lives are read in one transaction, so that both are of
-//! one moment. What is in memory here, and waits there, is bounded whatever its values are: they are
-//! measured before they are read.
+//! Nothing is written. A key's value and TTL are read in one transaction, so they are consistent.
+//! Values are measured before they are fetched, which bounds memory on both sides.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,17 +11,17 @@ use serde::{Deserialize, Serialize};
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large};
 use super::connection::{Address, Answer, Connection, push};
-use super::{Entry, Held, Lives, TEXT_BYTES_MAX, Text, rdb};
+use super::{Content, Entry, Expiry, TEXT_BYTES_MAX, Text, rdb};
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::command::CommandError;
-use crate::output::skipped::SkippedKeys;
+use crate::output::data::SkippedKeys;
 
 /// What redis-cli takes a password from.
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 /// Longest time to live that a cluster takes: a hundred years.
 const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
-/// How many keys a page has, more or less: few enough for the server to list at one go.
+/// The `SCAN` count: small enough not to block the server.
 const PAGE_KEYS: &[u8] = b"1000";
 /// Bytes of values past which no more are asked for at a time.
 const VALUES_BYTES_MAX: u64 = 4 << 20;
@@ -38,17 +37,17 @@ enum Fetch {
     Dump,
 }
 
-/// A server on its way.
+/// A live server being scanned.
 pub(in crate::command::import) struct Server {
     pub(in crate::command::import) name: String,
     connection: Connection,
-    /// Which run of the server this is: after another start its keys have another order.
+    /// The server's run id: scan order changes with a restart.
     run: String,
     /// Keys of the database, about.
     pub(in crate::command::import) keys: u64,
     /// Whether it is one of a cluster, and so has but a part of the keys.
     pub(in crate::command::import) is_of_many: bool,
-    /// The command that tells when a key expires, or in older servers how long it lives.
+    /// The command for a key's expiry time, or its TTL on older servers.
     life: &'static [u8],
     bar: ProgressBar,
     /// Where the next page begins; nothing after the last one.
@@ -58,11 +57,11 @@ pub(in crate::command::import) struct Server {
     /// Keys of the page that are read.
     entries: VecDeque<Entry>,
     left: SkippedKeys,
-    /// Pages that are not imported as a whole: up to which line all before it was imported, and its place.
+    /// Pages not fully imported yet: the last line before each, and its position.
     pages: VecDeque<(u64, Place)>,
 }
 
-/// A place among the keys of a server, from which an import goes on.
+/// A scan position from which an import can resume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::command::import) struct Place {
     run: String,
@@ -72,7 +71,7 @@ pub(in crate::command::import) struct Place {
 }
 
 impl Place {
-    /// Whether both are places among the same keys in the same order.
+    /// Whether both positions belong to the same scan order.
     pub(in crate::command::import) fn is_of(&self, other: &Self) -> bool {
         !self.run.is_empty() && self.run == other.run
     }
@@ -119,13 +118,13 @@ impl Server {
         Ok(server)
     }
 
-    /// Returns where it is before it gives a key.
+    /// Returns the position before the first key.
     pub(in crate::command::import) fn begin(&self) -> Place {
         let cursor = self.cursor.clone().unwrap_or_default();
         Place { run: self.run.clone(), cursor, left: self.left.clone() }
     }
 
-    /// Goes on from a place, and shows by `bar` how far it is.
+    /// Resumes from a position, showing progress on `bar`.
     pub(in crate::command::import) fn go_on(&mut self, place: Place, bar: ProgressBar) {
         self.cursor = Some(place.cursor);
         self.left = place.left;
@@ -137,8 +136,8 @@ impl Server {
         &self.left
     }
 
-    /// Returns from where an import goes on that has all up to this line, and up to which line it has all
-    /// before that place.
+    /// Returns the position to resume from once everything up to this line is imported, and the
+    /// last line before that position.
     pub(in crate::command::import) fn place(&mut self, lines: u64) -> Option<(u64, Place)> {
         while self.pages.get(1).is_some_and(|(before, _)| *before <= lines) {
             self.pages.pop_front();
@@ -163,7 +162,7 @@ impl Server {
                 // Of pages between which there is no line the last one is enough.
                 self.pages.pop_back_if(|(before, _)| *before == lines);
                 let place = Place { run: self.run.clone(), cursor, left: self.left.clone() };
-                self.turn(&place.cursor).map_err(|error| failed(&self.name, &error))?;
+                self.scan_page(&place.cursor).map_err(|error| failed(&self.name, &error))?;
                 self.pages.push_back((lines, place));
             } else {
                 return Ok(None);
@@ -171,8 +170,8 @@ impl Server {
         }
     }
 
-    /// Gets the keys of the next page, with the types and sizes of their values.
-    fn turn(&mut self, cursor: &str) -> io::Result<()> {
+    /// Scans the next page, with the types and sizes of its values.
+    fn scan_page(&mut self, cursor: &str) -> io::Result<()> {
         let mut scan = Vec::new();
         push(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", PAGE_KEYS]);
         self.connection.send(&scan)?;
@@ -194,7 +193,7 @@ impl Server {
             };
             if (KEY_BYTES_MAX as u64) < key.len {
                 // Its name alone rules it out.
-                self.entries.push_back(entry(key, Held::Other(String::new()), Lives::ForEver));
+                self.entries.push_back(entry(key, Content::Other(String::new()), Expiry::ForEver));
                 continue;
             }
             push(&mut questions, &[b"TYPE", &key.head]);
@@ -210,7 +209,7 @@ impl Server {
                 match &kind.head[..] {
                     b"none" => continue,
                     b"string" if TEXT_BYTES_MAX < len => {
-                        Held::String(Text { head: Vec::new(), len })
+                        Content::String(Text { head: Vec::new(), len })
                     }
                     b"string" => {
                         self.measured.push_back((key.head, Fetch::Range, len));
@@ -221,16 +220,16 @@ impl Server {
                             self.measured.push_back((key.head, Fetch::Dump, memory));
                             continue;
                         }
-                        Held::Unfit(too_large())
+                        Content::Unfit(too_large())
                     }
-                    other => Held::Other(String::from_utf8_lossy(other).into_owned()),
+                    other => Content::Other(String::from_utf8_lossy(other).into_owned()),
                 }
             } else if let Answer::Refused(said) = kind {
                 refused(&said)
             } else {
                 return Err(unexpected("TYPE"));
             };
-            self.entries.push_back(entry(key, held, Lives::ForEver));
+            self.entries.push_back(entry(key, held, Expiry::ForEver));
         }
         Ok(())
     }
@@ -249,7 +248,7 @@ impl Server {
         {
             bytes += len;
             push(&mut questions, &[b"MULTI"]);
-            // One byte more than is taken, for it may have grown.
+            // One byte over the limit, to notice if it has grown.
             let last = TEXT_BYTES_MAX.to_string();
             match fetch {
                 Fetch::Range => push(&mut questions, &[b"GETRANGE", &key, b"0", last.as_bytes()]),
@@ -261,15 +260,15 @@ impl Server {
         }
         self.connection.send(&questions)?;
         for (key, fetch) in keys {
-            if let Some((held, lives)) = self.value(fetch)? {
-                self.entries.push_back(entry(Text::whole(key), held, lives));
+            if let Some((held, expiry)) = self.value(fetch)? {
+                self.entries.push_back(entry(Text::whole(key), held, expiry));
             }
         }
         Ok(())
     }
 
     /// Takes the answers about one value. There is none if it is gone meanwhile.
-    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(Held, Lives)>> {
+    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(Content, Expiry)>> {
         let mut why = None;
         for _ in 0..3 {
             if let Answer::Refused(said) = self.connection.answer()? {
@@ -278,7 +277,7 @@ impl Server {
         }
         let answer = self.connection.answer()?;
         if let Answer::Refused(said) = answer {
-            return Ok(Some((refused(&why.unwrap_or(said)), Lives::ForEver)));
+            return Ok(Some((refused(&why.unwrap_or(said)), Expiry::ForEver)));
         }
         let bytes_max = if fetch == Fetch::Dump { COLLECTION_BYTES_MAX } else { TEXT_BYTES_MAX };
         let (Answer::List(2), value, Answer::Integer(ms)) =
@@ -287,24 +286,24 @@ impl Server {
             return Err(unexpected("EXEC"));
         };
         let held = match value {
-            Answer::Text(value) if fetch == Fetch::Range => Held::String(value),
+            Answer::Text(value) if fetch == Fetch::Range => Content::String(value),
             Answer::Text(payload) if payload.is_whole() => rdb::dumped(&payload.head)?,
-            Answer::Text(_) => Held::Unfit(too_large()),
+            Answer::Text(_) => Content::Unfit(too_large()),
             Answer::Refused(said) => refused(&said),
             Answer::Nothing => return Ok(None),
             Answer::Integer(_) | Answer::List(_) => return Err(unexpected("EXEC")),
         };
-        let lives = match u64::try_from(ms) {
+        let expiry = match u64::try_from(ms) {
             Err(_negative) if ms == -2 => return Ok(None),
-            Err(_negative) => Lives::ForEver,
-            Ok(ms) if self.life == b"PTTL" => Lives::For(ms.clamp(1, TTL_MS_MAX)),
-            Ok(ms) => Lives::Until(ms),
+            Err(_negative) => Expiry::ForEver,
+            Ok(ms) if self.life == b"PTTL" => Expiry::For(ms.clamp(1, TTL_MS_MAX)),
+            Ok(ms) => Expiry::Until(ms),
         };
-        Ok(Some((held, lives)))
+        Ok(Some((held, expiry)))
     }
 }
 
-/// Shows the password, and chooses the database.
+/// Authenticates and selects the database.
 fn log_in(connection: &mut Connection, address: &Address) -> Result<(), CommandError> {
     let password = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok());
     let mut steps: Vec<Vec<&[u8]>> = Vec::new();
@@ -335,13 +334,13 @@ fn keys_of_database(line: &str) -> Option<(u64, u64)> {
     Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
 }
 
-fn entry(key: Text, held: Held, lives: Lives) -> Entry {
-    Entry { database: 0, key, held, lives }
+fn entry(key: Text, held: Content, expiry: Expiry) -> Entry {
+    Entry { database: 0, key, held, expiry }
 }
 
-/// Says that a key is not shown. The word that an error begins with is the same for all keys.
-fn refused(said: &str) -> Held {
-    Held::Refused(said.split(' ').next().unwrap_or_default().to_owned())
+/// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.
+fn refused(said: &str) -> Content {
+    Content::Refused(said.split(' ').next().unwrap_or_default().to_owned())
 }
 
 fn unexpected(command: &str) -> io::Error {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use super::collection::{Reader, malformed, parse};
-use super::compact::listpack;
+use super::packed::listpack;
 use crate::api::KEY_BYTES_MAX;
 
 /// The RDB types that brought counters (Redis 7.0), the time a consumer was active (7.2), and producer ids (8.6).
@@ -104,9 +104,9 @@ fn group(reader: &mut Reader<'_, impl Read>, code: u8, serial: &mut u64) -> io::
 fn skip_producers(reader: &mut Reader<'_, impl Read>) -> io::Result<()> {
     reader.input.numbers::<2>()?;
     reader.repeat(|reader| {
-        reader.input.pass_text()?;
+        reader.input.skip_string()?;
         reader.repeat(|reader| {
-            reader.input.pass_text()?;
+            reader.input.skip_string()?;
             reader.input.numbers::<2>().map(drop)
         })
     })?;

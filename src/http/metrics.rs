@@ -1,11 +1,22 @@
-//! Counts and times of requests, beside the node's own metrics.
+//! HTTP request metrics and process metrics, exposed together with the node's own.
 //!
-//! What the system says of this process, under the names that Prometheus' own clients use.
+//! Process metrics use the same names as Prometheus' client libraries.
+//!
+//! Metrics are written as OpenMetrics and converted if the scraper asks for Prometheus' format 0.0.4:
+//!
+//! ```text
+//!   OpenMetrics                    0.0.4
+//!   # TYPE x counter               # TYPE x_total counter
+//!   # TYPE x info                  # TYPE x_info gauge
+//!   # TYPE x unknown               # TYPE x untyped, or counter where x ends in _total
+//!   # UNIT x seconds, # EOF        nothing
+//! ```
 
+use std::fmt::Write;
 use std::time::Duration;
 
-use axum::http::{Method, StatusCode};
-use format::END;
+use axum::http::header::ACCEPT;
+use axum::http::{HeaderMap, Method, StatusCode};
 use procfs::process::{LimitValue, Process};
 use procfs::{ProcResult, WithCurrentSystemInfo, boot_time_secs, ticks_per_second};
 use prometheus_client::encoding::EncodeLabelSet;
@@ -17,28 +28,24 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-pub(super) use format::Format;
-
-mod format;
-
-/// What a request is counted under. Each label has few values, whatever clients send.
+/// Request labels. Their cardinality is low, whatever clients send.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
     route: &'static str,
     method: &'static str,
 }
 
-/// What an answer is counted under.
+/// Response labels.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct Answered {
+struct ResponseLabels {
     route: &'static str,
     method: &'static str,
     status: u16,
 }
 
-/// What the process holds beside its node.
+/// Process gauges that the node does not know.
 #[derive(Debug, Default)]
-pub(super) struct Holdings {
+pub(super) struct ProcessGauges {
     /// How long its certificate is still valid, if it has one.
     pub(super) certificate_s: Option<u64>,
     pub(super) memory_limit_bytes: Option<u64>,
@@ -50,7 +57,7 @@ pub(super) struct Holdings {
 #[derive(Debug)]
 pub(super) struct Metrics {
     registry: Registry,
-    requests: Family<Answered, Counter>,
+    requests: Family<ResponseLabels, Counter>,
     seconds: Family<RequestLabels, Histogram>,
     /// Open connections of clients.
     pub(super) connections: Gauge,
@@ -82,12 +89,14 @@ impl Metrics {
         took: Duration,
     ) {
         let method = label(method);
-        self.requests.get_or_create(&Answered { route, method, status: status.as_u16() }).inc();
+        self.requests
+            .get_or_create(&ResponseLabels { route, method, status: status.as_u16() })
+            .inc();
         self.seconds.get_or_create(&RequestLabels { route, method }).observe(took.as_secs_f64());
     }
 
     /// Returns the node's metrics, the system's and these as one exposition.
-    pub(super) fn expose(&self, node: &str, holdings: &Holdings, format: Format) -> String {
+    pub(super) fn expose(&self, node: &str, holdings: &ProcessGauges, format: Format) -> String {
         let mut text = node.strip_suffix(END).unwrap_or(node).to_owned();
         let mut process = Registry::default();
         register(&mut process, holdings);
@@ -115,7 +124,7 @@ fn label(method: &Method) -> &'static str {
 }
 
 /// Registers them. Without `/proc` there are none.
-fn register(registry: &mut Registry, holdings: &Holdings) {
+fn register(registry: &mut Registry, holdings: &ProcessGauges) {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("steadfast_build", "The node's program", build);
     let left = holdings.certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
@@ -129,7 +138,7 @@ fn register(registry: &mut Registry, holdings: &Holdings) {
     }
 }
 
-fn of_system(registry: &mut Registry, holdings: &Holdings) -> ProcResult<()> {
+fn of_system(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()> {
     let process = Process::myself()?;
     let stat = process.stat()?;
     let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
@@ -158,6 +167,79 @@ fn of_system(registry: &mut Registry, holdings: &Holdings) -> ProcResult<()> {
     Ok(())
 }
 
+/// The line that ends an exposition as OpenMetrics, and must stand there once.
+const END: &str = "# EOF\n";
+const OPENMETRICS: &str = "application/openmetrics-text";
+
+/// A text format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::http) enum Format {
+    OpenMetrics,
+    Prometheus,
+}
+
+impl Format {
+    /// Returns the format that a client asks for: 0.0.4 unless it would rather have OpenMetrics.
+    pub(in crate::http) fn asked(headers: &HeaderMap) -> Self {
+        let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+        let (mut openmetrics, mut plain) = (0.0, 0.0);
+        for media in accepted.flat_map(|value| value.split(',')) {
+            let mut parts = media.split(';').map(str::trim);
+            let name = parts.next().unwrap_or_default();
+            let weight = parts.find_map(|part| part.strip_prefix("q="));
+            let weight = weight.map_or(1.0, |weight| weight.parse().unwrap_or(0.0));
+            if name.eq_ignore_ascii_case(OPENMETRICS) {
+                openmetrics = f32::max(openmetrics, weight);
+            } else if name.eq_ignore_ascii_case("text/plain") {
+                plain = f32::max(plain, weight);
+            }
+        }
+        if 0.0 < openmetrics && plain <= openmetrics { Self::OpenMetrics } else { Self::Prometheus }
+    }
+
+    /// Returns its media type.
+    pub(in crate::http) fn content_type(self) -> &'static str {
+        match self {
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+        }
+    }
+
+    /// Converts an OpenMetrics exposition to this format.
+    fn of(self, openmetrics: String) -> String {
+        match self {
+            Self::OpenMetrics => openmetrics,
+            Self::Prometheus => as_prometheus(&openmetrics),
+        }
+    }
+}
+
+fn as_prometheus(openmetrics: &str) -> String {
+    let mut text = String::with_capacity(openmetrics.len());
+    let mut help = "";
+    for line in openmetrics.lines() {
+        if let Some(described) = line.strip_prefix("# HELP ") {
+            help = described.split_once(' ').map_or("", |(_, help)| help);
+        } else if let Some((name, kind)) =
+            line.strip_prefix("# TYPE ").and_then(|typed| typed.split_once(' '))
+        {
+            let (end, kind) = match kind {
+                "counter" => ("_total", "counter"),
+                "info" => ("_info", "gauge"),
+                "unknown" if name.ends_with("_total") => ("", "counter"),
+                "unknown" => ("", "untyped"),
+                kind => ("", kind),
+            };
+            writeln!(text, "# HELP {name}{end} {help}\n# TYPE {name}{end} {kind}")
+                .expect("a string takes all that is written to it");
+        } else if !line.starts_with('#') {
+            text.push_str(line);
+            text.push('\n');
+        }
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -167,7 +249,7 @@ mod tests {
         let metrics = Metrics::new();
         metrics.count("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
         let node = "# TYPE node_things counter\nnode_things_total 1\n# EOF\n";
-        let text = metrics.expose(node, &Holdings::default(), Format::OpenMetrics);
+        let text = metrics.expose(node, &ProcessGauges::default(), Format::OpenMetrics);
         assert!(text.starts_with("# TYPE node_things counter\n"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1, "{text}");
         assert!(text.ends_with("# EOF\n"), "{text}");
@@ -183,8 +265,8 @@ mod tests {
     }
 
     #[test]
-    fn the_system_says_what_the_process_uses() {
-        let text = Metrics::new().expose("", &Holdings::default(), Format::Prometheus);
+    fn process_metrics_come_from_the_os() {
+        let text = Metrics::new().expose("", &ProcessGauges::default(), Format::Prometheus);
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             sample
@@ -201,5 +283,70 @@ mod tests {
             text.contains(&format!("steadfast_build_info{{version=\"{version}\"}} 1\n")),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_client_gets_the_format_that_it_would_rather_have() {
+        let asked = |accept: &[&'static str]| {
+            let mut headers = HeaderMap::new();
+            for accept in accept {
+                headers.append(ACCEPT, accept.parse().expect("a header value"));
+            }
+            Format::asked(&headers)
+        };
+        let prometheus = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,\
+                          application/openmetrics-text;version=0.0.1;q=0.5,text/plain;version=1.0.0;q=0.4,\
+                          text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
+        assert_eq!(asked(&[prometheus]), Format::OpenMetrics);
+        assert_eq!(asked(&["application/openmetrics-text"]), Format::OpenMetrics);
+        assert_eq!(
+            asked(&["text/plain;q=0.5", "Application/OpenMetrics-Text"]),
+            Format::OpenMetrics
+        );
+        for plain in [
+            &[][..],
+            &["*/*"],
+            &["text/plain;version=0.0.4"],
+            &["text/plain;version=0.0.4;q=0.6, application/openmetrics-text; q=0.3"],
+            &["application/openmetrics-text;q=0"],
+        ] {
+            assert_eq!(asked(plain), Format::Prometheus, "{plain:?}");
+        }
+    }
+
+    #[test]
+    fn types_and_names_are_those_of_the_format() {
+        let openmetrics = "\
+# HELP a Counts.
+# TYPE a counter
+a_total{x=\"# EOF\"} 1
+# HELP b Is.
+# TYPE b info
+b_info{v=\"1\"} 1
+# HELP c_total Old.
+# TYPE c_total unknown
+c_total 2
+# HELP d_seconds Takes.
+# TYPE d_seconds histogram
+# UNIT d_seconds seconds
+d_seconds_bucket{le=\"+Inf\"} 3
+# EOF
+";
+        let expected = "\
+# HELP a_total Counts.
+# TYPE a_total counter
+a_total{x=\"# EOF\"} 1
+# HELP b_info Is.
+# TYPE b_info gauge
+b_info{v=\"1\"} 1
+# HELP c_total Old.
+# TYPE c_total counter
+c_total 2
+# HELP d_seconds Takes.
+# TYPE d_seconds histogram
+d_seconds_bucket{le=\"+Inf\"} 3
+";
+        assert_eq!(Format::Prometheus.of(openmetrics.to_owned()), expected);
+        assert_eq!(Format::OpenMetrics.of(openmetrics.to_owned()), openmetrics);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! # Cursors
 //!
-//! Where a list goes on: after the last key of the page before. It names no shard, so it stays good
-//! whatever becomes of shards; and it names the cluster, so that it is not taken to another.
+//! The cursor is the last key of the previous page. It names no shard, so it survives resharding,
+//! and it names the cluster, so it cannot be used with another.
 //!
 //! ```text
 //!   base64url of  version u8 = 1 | cluster u128 | key
@@ -17,9 +17,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::header;
-use steadfast_cli::api::key::{Shown, from_key64, shown, to_key64};
+use steadfast_cli::api::key::{from_key64, to_key64};
 use steadfast_cli::api::list::{ListAnswer, ListItem, ListedShard};
 use steadfast_cli::api::number::Exact;
+use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
@@ -30,8 +31,8 @@ use steadfast_raft::types::ClusterId;
 use tokio::time::Instant;
 
 use super::capacity::Capacity;
-use super::connection::Asker;
-use super::problem::{Wanted, refused, request_error};
+use super::connection::Caller;
+use super::problem::{RequestKind, refused, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, control, kv, ops};
@@ -51,7 +52,7 @@ const KNOWN: [Name; 8] = [
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 
 /// Answers a request for a list.
-pub(super) fn serve<'a>(app: &'a App, _: &'a Asker, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn serve<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move { list(&app.node, &app.capacity, request.uri(), request.headers()).await })
 }
 
@@ -70,9 +71,9 @@ async fn list(node: &Node, capacity: &Arc<Capacity>, uri: &Uri, headers: &Header
     Ok(response)
 }
 
-/// Says why there is no page. Whatever it was, nothing was changed.
+/// Explains a failed listing.
 pub(super) fn unlisted(error: &RequestError, status: &Status) -> Box<Problem> {
-    request_error(error, Wanted::Read, status)
+    request_error(error, RequestKind::Read, status)
 }
 
 /// Reads a request.
@@ -83,7 +84,7 @@ fn parse(
 ) -> Result<(Scan, Duration), Box<Problem>> {
     let query = Query::parse(uri, &KNOWN)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
-    proxy_alone(headers)?;
+    require_forwarding(headers)?;
     let prefix = bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
     let start = bytes(&query, Name::Start, Name::Start64)?;
     let from = match (query.get(Name::Cursor), start) {
@@ -98,8 +99,8 @@ fn parse(
     Ok((Scan { from, prefix, keys_max, bytes_max: 0, values }, timeout))
 }
 
-/// Refuses a request about keys of many shards that is not to be forwarded.
-pub(super) fn proxy_alone(headers: &HeaderMap) -> Result<(), Box<Problem>> {
+/// Rejects a cross-shard request that disables forwarding.
+pub(super) fn require_forwarding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     if kv::route(headers)? == Route::Proxy {
         return Ok(());
     }
@@ -162,7 +163,7 @@ pub(super) fn bad_parameter(detail: String, hint: &str) -> Box<Problem> {
     refused(400, "bad-parameter", "A parameter cannot be used", detail, hint)
 }
 
-/// Renders a page, up to so many bytes, or one key.
+/// Renders a page, up to this many bytes, or one key.
 fn answer(page: Page, cluster: ClusterId, bytes_max: usize) -> ListAnswer {
     let (mut items, mut room) = (Vec::with_capacity(page.keys.len()), bytes_max);
     let mut upto = page.upto;
@@ -187,8 +188,8 @@ fn answer(page: Page, cluster: ClusterId, bytes_max: usize) -> ListAnswer {
 }
 
 fn item(listed: &Listed) -> ListItem {
-    let (key, key64) = split(shown(&listed.key));
-    let (value, value64) = plain(listed).map(|value| split(shown(value))).unwrap_or_default();
+    let (key, key64) = text_or_base64(&listed.key);
+    let (value, value64) = plain(listed).map(text_or_base64).unwrap_or_default();
     let kind = (listed.kind != Kind::String).then(|| listed.kind.name().to_owned());
     let expires_in_ms = listed.expires_in.map(|ttl| ttl.0);
     ListItem { key, key64, value, value64, kind, revision: Exact(listed.revision.0), expires_in_ms }
@@ -202,20 +203,12 @@ fn plain(listed: &Listed) -> Option<&[u8]> {
     }
 }
 
-/// Returns bytes as the two fields of JSON that can hold them.
-pub(super) fn split(shown: Shown) -> (Option<String>, Option<String>) {
-    match shown {
-        Shown::Text(text) => (Some(text), None),
-        Shown::Base64(text) => (None, Some(text)),
-    }
-}
-
 const VERSION: u8 = 1;
 
-/// A place in the list of a cluster's keys.
+/// A position in a cluster's key listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::http) struct Cursor {
-    /// Whose keys.
+    /// The cluster's id.
     pub(in crate::http) cluster: ClusterId,
     /// The last key that was listed.
     pub(in crate::http) last: Bytes,
@@ -326,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_fails_leaves_nothing_in_doubt() {
+    fn failed_list_has_no_unknown_outcome() {
         let status = Status {
             member: None,
             stopping: false,
@@ -382,7 +375,7 @@ mod tests {
         // Each takes six bytes in JSON.
         let value = || Some(vec![1; 1 << 20]);
         let keys = vec![listed(b"a", value()), listed(b"b", value()), listed(b"c", None)];
-        // However short it is, it leads on.
+        // Even the shortest page makes progress.
         for bytes_max in [limits::PAGE_BYTES_MAX, 1] {
             let page = Page { keys: keys.clone(), upto: None, facts: vec![], staleness: None };
             let answer = answer(page, CLUSTER, bytes_max);
