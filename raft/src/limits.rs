@@ -43,8 +43,10 @@ pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
 /// Most reply bytes of these writes, which only the script sees. It is written into each entry: replicas of different
 /// versions must agree on it.
 pub const SCRIPT_ANSWERS_BYTES_MAX: usize = 64 << 20;
-/// Longest time that a script runs. Writes to its shard wait meanwhile.
+/// Longest time that a script runs.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
+/// Longest time that writes to a shard wait for a script that is not known to end.
+pub const SCRIPT_BRIEF_TIME_MAX: Duration = Duration::from_millis(20);
 /// Time after which no further script of an entry begins.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
 /// Most memory that its values take.

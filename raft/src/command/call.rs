@@ -53,6 +53,20 @@ pub struct Batch {
     pub calls: Vec<Call>,
     /// What scripts among them may do, for the leader that runs them. `None`: everything.
     pub script_rights: Option<Rights>,
+    /// How long they may run. The leader sets it for itself; it is never encoded.
+    pub script_time: ScriptTime,
+}
+
+/// How long the scripts of a batch may run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ScriptTime {
+    /// [`limits::SCRIPT_TIME_MAX`] each.
+    #[default]
+    Full,
+    /// [`limits::SCRIPT_BRIEF_TIME_MAX`] each. If one needs more, the whole batch has no effect.
+    Brief,
+    /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
+    Tried(Vec<(usize, String)>),
 }
 
 /// What an operation answers.
@@ -160,7 +174,8 @@ impl Decode for Batch {
         let (output_bytes_max, looks_max, seed) = input.read()?;
         let calls = CALLS.get(input)?;
         let script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
-        Ok(Self { watched, output_bytes_max, looks_max, seed, calls, script_rights })
+        let script_time = ScriptTime::default();
+        Ok(Self { watched, output_bytes_max, looks_max, seed, calls, script_rights, script_time })
     }
 }
 

@@ -22,7 +22,7 @@ use super::given::Given;
 use super::keyspace::{Changes, Keyspace, Undo, View};
 use super::{Failure, Keys, Operation, Run, one, read};
 use crate::command::access::Rights;
-use crate::command::call::{Batch, Call, Output, Published};
+use crate::command::call::{Batch, Call, Output, Published, ScriptTime};
 use crate::limits;
 use crate::types::{LogTime, Slot};
 
@@ -53,6 +53,8 @@ pub const FCALL_RO: Operation =
 
 /// Redis's error for an unknown script hash. Clients then send the source.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+/// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
+pub const SLOW: &str = "SLOW the script needs more time";
 /// Its error for commands not allowed in a script.
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
@@ -145,6 +147,7 @@ pub struct Stage {
     grown_key_bytes: u64,
     reach: Reach,
     only_reads: bool,
+    is_brief: bool,
     /// What scripts may do. `None`: everything.
     rights: Option<Rights>,
 }
@@ -157,7 +160,9 @@ impl Stage {
         // The replies to a script's writes are never sent to a client.
         let given = Given { answer_bytes_max: limits::SCRIPT_ANSWERS_BYTES_MAX, ..given };
         let (given, aside) = (Some(given), Some(aside));
-        Self { keyspace, given, aside, rights: batch.script_rights.clone(), ..Self::default() }
+        let (rights, is_brief) =
+            (batch.script_rights.clone(), batch.script_time == ScriptTime::Brief);
+        Self { keyspace, given, aside, rights, is_brief, ..Self::default() }
     }
 
     /// Returns the data as it is now, and the calls that made it so.
@@ -183,6 +188,11 @@ impl Stage {
     /// Returns the random seed.
     pub fn seed(&self) -> u64 {
         self.aside.map_or(0, |given| given.seed)
+    }
+
+    /// Whether scripts get only a brief run.
+    pub fn is_brief(&self) -> bool {
+        self.is_brief
     }
 
     /// Makes the script read-only from now on.

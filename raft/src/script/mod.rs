@@ -38,7 +38,7 @@ use sha1::{Digest, Sha1};
 use crate::command::call::Output;
 use crate::data::Failure;
 use crate::data::given::Chance;
-use crate::data::script::{NO_SCRIPT, Script, Stage};
+use crate::data::script::{NO_SCRIPT, SLOW, Script, Stage};
 use crate::limits;
 
 mod bits;
@@ -87,6 +87,14 @@ pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, S
     })
 }
 
+/// Returns the error of a script that used up its full time.
+pub fn timed_out() -> Failure {
+    let limit = limits::SCRIPT_TIME_MAX.as_millis();
+    let why =
+        format!("ERR the script ran for more than {limit} ms and was ended; nothing was changed");
+    Failure(why.into())
+}
+
 /// Returns the SHA-1 that identifies a script.
 pub fn sha1(text: &[u8]) -> String {
     format!("{:x}", Sha1::digest(text))
@@ -115,10 +123,12 @@ impl Running {
     /// Begins to run a script on this stage.
     fn begin(&self, stage: Stage) {
         self.chance.set(Chance::new(stage.seed()));
+        let time =
+            if stage.is_brief() { limits::SCRIPT_BRIEF_TIME_MAX } else { limits::SCRIPT_TIME_MAX };
         self.stage.replace(stage);
         self.is_over.set(false);
         self.is_resp3.set(false);
-        self.budget.set(Budget::new(limits::SCRIPT_TIME_MAX));
+        self.budget.set(Budget::new(time));
     }
 
     /// Aborts the script if its time is up, or if `bytes` allocated outside Lua exceed the limit.
@@ -253,16 +263,12 @@ impl Interpreter {
         let ran = list(script.keys).and_then(|keys| Ok((keys, list(script.args)?)));
         let ran =
             ran.and_then(|(keys, args)| self.enter.call::<(bool, Value)>((chunk, keys, args)));
-        let limit = limits::SCRIPT_TIME_MAX.as_millis();
         let ran = ran.map(|(ended, value)| {
             (ended, ended.then(|| value::to_output(&value, &self.running)), value)
         });
         match ran {
             _ if self.running.is_over.get() => {
-                let why = format!(
-                    "ERR the script ran for more than {limit} ms and was ended; nothing was changed"
-                );
-                Err(Failure(why.into()))
+                Err(if self.running.stage.borrow().is_brief() { SLOW.into() } else { timed_out() })
             }
             Ok((_, Some(answer), _)) => answer.map_err(|why| Failure(why.into())),
             Ok((_, None, why)) => {

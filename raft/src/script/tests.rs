@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::call::{Batch, Call, Published};
+use crate::command::call::{Batch, Call, Published, ScriptTime};
 use crate::command::{Command, CommandResult, Entry};
 use crate::data::Operation;
 use crate::state::State;
@@ -424,4 +424,24 @@ proptest! {
             apply(&mut state, eval(&script, &["0"]));
         }
     }
+}
+
+#[test]
+fn a_brief_run_of_a_slow_script_undoes_its_whole_batch() {
+    let batch = |script_time| {
+        let texts = ["return redis.call('incr', 'n')", "redis.call('del', 'n') while true do end"];
+        let [Command::Run(mut batch), Command::Run(endless)] = texts.map(|it| eval(it, &["0"]))
+        else {
+            unreachable!("scripts are calls")
+        };
+        batch.calls.extend(endless.calls);
+        batch.script_time = script_time;
+        Command::Run(batch)
+    };
+    let mut state = state();
+    assert_eq!(apply(&mut state, batch(ScriptTime::Brief)), Output::Failed(SLOW.into()));
+    assert_eq!(state.keys(), 0);
+    let tried = ScriptTime::Tried(vec![(1, timed_out().0.into_owned())]);
+    assert_eq!(apply(&mut state, batch(tried)), Output::Integer(1));
+    assert_eq!(state.keys(), 1);
 }

@@ -172,6 +172,8 @@ struct Inner {
     proposer: Proposer,
     reads: Reads,
     long_reads: Arc<Semaphore>,
+    /// Held while scripts are tried on a copy of the state.
+    script_trial: Arc<tokio::sync::Mutex<()>>,
     leases: SharedQuestions<bool>,
     indexes: SharedQuestions<Option<ReadIndex>>,
     freshness: Freshness,
@@ -261,6 +263,7 @@ impl Shard {
                 proposer,
                 reads: Reads::new(parts.reads_wait),
                 long_reads: parts.long_reads,
+                script_trial: Arc::default(),
                 leases,
                 indexes,
                 freshness: Freshness::new(time.clock()),

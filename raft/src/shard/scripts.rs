@@ -4,19 +4,26 @@
 //! ([`super::propose`]), and nothing else in the log changes the state. So the leader's copy is that state once it has
 //! applied an entry of its own term: the first, appended on election, follows all earlier ones. If the leader has
 //! changed by the time the entry is submitted, openraft rejects it.
+//!
+//! Writes to the shard wait meanwhile, so a script first gets only a brief run. One that needs more is tried on a copy
+//! of the state while writes go on ([`Shard::try_scripts`]), and is proposed again only if it ends there. So an endless
+//! script delays others by the brief run alone.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use super::Shard;
 use super::propose::ProposeLoop;
 use super::types::{self, LeaderId};
-use crate::command::Entry;
+use crate::command::call::{Batch, Output, ScriptTime};
+use crate::command::{Command, Entry};
 use crate::data::script::{Script, Stage};
 use crate::limits;
 use crate::script;
-use crate::state::effects::Effects;
+use crate::state::effects::{Effects, ScriptReply};
 
 /// The error for scripts that had to yield to others, with Redis's error code.
 const BUSY: &str =
@@ -65,5 +72,39 @@ impl ProposeLoop {
         };
         let effects = self.replica.thread().run(run).await;
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
+    }
+}
+
+impl Shard {
+    /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the command to
+    /// propose in its place. `None`: other trials took until the deadline.
+    pub async fn try_scripts(&self, mut batch: Box<Batch>, deadline: Instant) -> Option<Command> {
+        let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
+        let turn = turn.await.ok()?;
+        let mut state = self.content().state.clone();
+        let commands = vec![Command::Run(batch.clone())];
+        let entry = Entry { stamp: state.now(), expired_max: 0, eviction: None, commands };
+        let trial = self.inner.replica.thread().run(move || {
+            // Held here, because the work goes on if its client disconnects.
+            let _turn = turn;
+            let mut budget = script::Budget::started(limits::SCRIPTS_TIME_MAX);
+            let mut run = |script: &Script<'_>, stage: Stage| {
+                if budget.is_spent() {
+                    (Err(BUSY.into()), stage)
+                } else {
+                    script::run(script, stage)
+                }
+            };
+            Ok::<_, io::Error>(state.run_scripts(entry, &mut run).script_replies)
+        });
+        let replies = trial.await.expect("a panic in a trial is one of its request");
+        let timed_out = script::timed_out().0;
+        let outputs = replies.iter().flatten().flat_map(ScriptReply::outputs);
+        let failed = outputs.enumerate().filter_map(|(at, output)| {
+            let Output::Failed(why) = output else { return None };
+            (*why == timed_out || why == BUSY).then(|| (at, why.clone()))
+        });
+        batch.script_time = ScriptTime::Tried(failed.collect());
+        Some(Command::Run(batch))
     }
 }

@@ -13,12 +13,12 @@
 //! copied: [`crate::shard::propose`] ensures that, and [`ScriptReply::check`] verifies it.
 
 use super::State;
-use crate::command::call::{Batch, Call};
+use crate::command::call::{Batch, Call, Output, ScriptTime};
 use crate::command::eviction::EVICTION_BYTES;
 use crate::command::{Command, CommandResult, Entry, Reply, codec};
-use crate::data::fit;
 use crate::data::keyspace::Changes;
-use crate::data::script::{Interpreter, Reach, Stage};
+use crate::data::script::{Interpreter, Reach, SLOW, Stage};
+use crate::data::{Failure, fit};
 use crate::limits;
 use crate::types::{Revision, Slot};
 
@@ -41,6 +41,11 @@ pub struct ScriptReply {
 }
 
 impl ScriptReply {
+    /// Returns the replies of the calls, if they ran.
+    pub fn outputs(&self) -> &[Output] {
+        if let CommandResult::Outputs(Some(outputs)) = &self.result { outputs } else { &[] }
+    }
+
     /// Merges the script's result into the state's reply.
     ///
     /// # Panics
@@ -122,25 +127,43 @@ impl State {
             return (instead(Vec::new()), CommandResult::Outputs(None));
         }
         let mut stage = Stage::new(std::mem::take(&mut self.keyspace), batch);
-        let mut room = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
-        let outputs = batch.calls.iter().map(|call| {
-            let output = stage.attempt(|stage| {
-                let output = match call.script() {
-                    Some(script) => {
-                        let answer = stage.run(&script, self.reach(call), run)?;
-                        stage.publishing(answer)
-                    }
-                    None => stage.carry_out(call),
-                };
-                fit(output, room)
-            });
-            room = room.saturating_sub(output.bytes());
-            output
+        let mut outputs = Vec::with_capacity(batch.calls.len());
+        let whole = stage.attempt(|stage| {
+            let mut room = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
+            for at in 0..batch.calls.len() {
+                let output =
+                    stage.attempt(|stage| fit(self.run_call(batch, at, stage, run)?, room));
+                if stage.is_brief() && is_slow(&output) {
+                    return Err(SLOW.into());
+                }
+                room = room.saturating_sub(output.bytes());
+                outputs.push(output);
+            }
+            Ok(Output::Done)
         });
-        let outputs = outputs.collect();
+        let outputs = if is_slow(&whole) { vec![whole] } else { outputs };
         let (keyspace, calls) = stage.end();
         self.keyspace = keyspace;
         (instead(calls), CommandResult::Outputs(Some(outputs)))
+    }
+
+    /// Runs the call at this position of `batch`.
+    fn run_call(
+        &self,
+        batch: &Batch,
+        at: usize,
+        stage: &mut Stage,
+        run: &mut Interpreter<'_>,
+    ) -> Result<Output, Failure> {
+        if let ScriptTime::Tried(failed) = &batch.script_time
+            && let Some((_, why)) = failed.iter().find(|(failed, _)| *failed == at)
+        {
+            return Err(Failure(why.clone().into()));
+        }
+        let call = &batch.calls[at];
+        let Some(script) = call.script() else { return Ok(stage.carry_out(call)) };
+        let reply = stage.run(&script, self.reach(call), run)?;
+        Ok(stage.publishing(reply))
     }
 
     /// Returns where the keys of a script must be.
@@ -152,4 +175,9 @@ impl State {
             (_, None) => Reach::Nowhere,
         }
     }
+}
+
+/// Whether a reply says that a script needs more than a brief run.
+pub fn is_slow(output: &Output) -> bool {
+    matches!(output, Output::Failed(why) if why == SLOW)
 }

@@ -82,3 +82,20 @@ fn functions_are_loaded_called_and_deleted() {
         }
     });
 }
+
+#[test]
+fn slow_scripts_take_effect_once_and_endless_ones_never() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        // Each ends by the count of its rounds: from a brief run or less to far more than that.
+        for (count, rounds) in (1..).zip([1, 100_000, 400_000, 1_600_000]) {
+            let script = format!("redis.call('incr', 'n') for _ = 1, {rounds} do end return 1");
+            let replies = client.ask(&format!("INCR m\r\nEVAL \"{script}\" 1 n\r\nMGET m n")).await;
+            assert_eq!(replies, format!(":{count} :1 *2 $1 {count} $1 {count}"));
+        }
+        let endless = "EVAL \"redis.call('incr', 'n') while true do end\" 1 n";
+        let replies = client.ask(&format!("INCR n\r\n{endless}\r\nINCR n")).await;
+        let ended = "-ERR the script ran for more than 500 ms and was ended; nothing was changed";
+        assert_eq!(replies, format!(":5 {ended} :6"));
+    });
+}

@@ -305,6 +305,7 @@ fn batch(
         seed,
         calls,
         script_rights,
+        ..Batch::default()
     }))
 }
 

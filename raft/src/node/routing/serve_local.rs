@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::codec::{MILLIS64, Optional, layout};
+use crate::command::call::{Batch, ScriptTime};
 use crate::command::codec;
 use crate::command::increment::Counted;
 use crate::command::{Command, CommandResult};
@@ -19,6 +20,7 @@ use crate::shard::Shard;
 use crate::shard::lookup::{self, Lookup, ReadFailure, WriteFailure};
 use crate::shard::propose::{Done, Overload};
 use crate::shard::scan::{Scan, Stretch};
+use crate::state::effects::is_slow;
 use crate::types::{LogTime, NodeId, ReplicaId, TtlMs};
 use crate::wal::Full;
 
@@ -54,6 +56,9 @@ impl Router {
             Operation::Read { query, consistency } => {
                 let read = look_up(shard, query, *consistency, deadline).await;
                 self.looked_up(shard, query, read)
+            }
+            Operation::Write(command @ Command::Run(batch)) if command.has_scripts() => {
+                Box::pin(self.write_scripts(shard, batch, deadline)).await
             }
             Operation::Write(command) | Operation::Change { command, .. } => {
                 self.write(shard, command.clone(), deadline).await
@@ -133,6 +138,27 @@ impl Router {
             }
             ReadFailure::Halted => self.halted(shard).into(),
         }
+    }
+
+    /// Gives scripts a brief run, and the full time only once they are known to end.
+    async fn write_scripts(
+        &self,
+        shard: &Shard,
+        batch: &Batch,
+        deadline: Instant,
+    ) -> Result<Answer, AttemptError> {
+        let brief = Batch { script_time: ScriptTime::Brief, ..batch.clone() };
+        let answer = self.write(shard, Command::Run(brief.into()), deadline).await?;
+        let Answer::Write(WriteAnswer { result: WriteResult::Outputs(Some(outputs)), .. }) =
+            &answer
+        else {
+            return Ok(answer);
+        };
+        if !outputs.first().is_some_and(is_slow) {
+            return Ok(answer);
+        }
+        let tried = shard.try_scripts(batch.clone().into(), deadline).await;
+        self.write(shard, tried.ok_or_else(|| overloaded(Bound::Proposals))?, deadline).await
     }
 
     async fn write(

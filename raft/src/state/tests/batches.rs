@@ -25,7 +25,7 @@ fn batches_and_their_answers_keep_their_bytes() {
     let calls = vec![call("SET", vec![text("k"), text("v")]), call("TTL", vec![text("k")])];
     let watched = vec![(key, Revision(7))];
     let batch =
-        Batch { watched, output_bytes_max: 9, looks_max: 5, seed: 3, calls, script_rights: None };
+        Batch { watched, output_bytes_max: 9, looks_max: 5, seed: 3, calls, ..Batch::default() };
     let mut out = BytesMut::new();
     batch.put(&mut out);
     assert_eq!(out.len(), batch.encoded_len());
