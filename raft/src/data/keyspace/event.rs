@@ -12,9 +12,9 @@ use super::Changes;
 use crate::data::stored::Stored;
 use crate::types::{Key, Revision};
 
-/// What the notification channel of a key begins with. Its messages are names of events.
+/// Prefix of a key's notification channel, whose messages are event names.
 pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
-/// What the notification channel of an event begins with. Its messages are keys.
+/// Prefix of an event's notification channel, whose messages are keys.
 pub const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
 
 /// The operation of events that the expiry of hash fields causes.

@@ -1,22 +1,22 @@
-//! Which keys go when room must be made.
+//! Eviction: choosing the keys to remove when memory is short.
 //!
 //! ```text
-//!   lfu, lru, random   64 keys by chance --> 8 of them go
-//!                      |- lfu      those used least, and of these the newest. What was written of late is spared: most
-//!                      |           is used soon after, if ever
-//!                      '- lru      those not used for longest, and of these the oldest
+//!   lfu, lru, random   64 random keys --> 8 are evicted
+//!                      |- lfu      least frequently used, newest first. Recent writes are spared: most keys
+//!                      |           are used soon after a write, if ever
+//!                      '- lru      least recently used, oldest first
 //!   s3-fifo            unused keys of the small queue, see [`super::uses`]; then as lru, by its own counts
 //!   ttl                the next to expire
 //! ```
 //!
-//! No order of keys is kept for this, which would cost each of them some 36 bytes and each read a change. Chance is
-//! drawn from the state, so replicas choose alike; and by the places of keys in their order, which do not
-//! depend on how the tree came about: a replica that began with a snapshot has another one.
+//! No eviction order is kept: it would cost about 36 bytes per key and a change per read. Sampling is seeded from the
+//! state, so replicas choose the same keys. It picks by rank, which does not depend on the tree's shape: a replica
+//! restored from a snapshot has a different one.
 //!
-//! What an entry wrote is not removed by that same entry.
+//! An entry never evicts what it wrote itself.
 //!
-//! Namespaces over their quota evict first, each among its own keys. Where namespaces narrow the choice, places are drawn
-//! among the keys that may go, however few they are, and `ttl` takes the next to expire of those drawn.
+//! Namespaces over their quota evict first, each among its own keys. Where namespaces narrow the choice, only evictable
+//! keys are sampled, however few they are, and `ttl` takes the next to expire in the sample.
 
 use std::sync::Arc;
 
@@ -28,22 +28,22 @@ use crate::data::given::Chance;
 use crate::data::stored::Stored;
 use crate::types::Revision;
 
-/// Places that are drawn at a time.
+/// Positions drawn per sample.
 const PLACES: usize = 8;
-/// Keys that are looked at from each place on.
+/// Keys sampled from each position.
 const KEYS_EACH: usize = 8;
-/// Most keys that are passed from each place on, in search of those with a deadline.
+/// Most keys scanned from each position to find those with a deadline.
 const LOOKS_EACH: usize = 64;
-/// Most of these keys that go.
+/// Most keys evicted per sample.
 const GOING_MAX: usize = 8;
-/// The part of all keys that is spared as written of late: one in so many.
+/// One key in this many is spared as recently written.
 const SPARED_PART: u64 = 10;
-/// Draws in a row without a key that may go after which there is taken to be none.
+/// Consecutive samples without an evictable key after which eviction gives up.
 const DRAWS_IN_VAIN_MAX: u32 = 8;
-/// Fewest keys that the counts of a shard age for.
+/// Minimum key count assumed when aging a shard's counts.
 const AGING_KEYS_MIN: u64 = 1_024;
-/// The small queue of S3-FIFO is evicted from while it has more than one key in so many. While there is room it may
-/// have twice as many, for values differ in size.
+/// S3-FIFO evicts from the small queue while that holds more than one key in this many. While memory is free it may
+/// hold twice as many, because values differ in size.
 const SMALL_PART: usize = 50;
 
 /// Where to make room, and how much.
@@ -56,8 +56,8 @@ struct Goal {
 }
 
 impl Keyspace {
-    /// Counts what was used, and makes room as an entry says that has been applied. `before`: the count of mutations
-    /// before that.
+    /// Counts uses and evicts as requested by an entry that was just applied. `before`: the mutation count before that
+    /// entry.
     pub fn make_room(&mut self, eviction: &Eviction, before: Revision, changes: &mut Changes) {
         let Eviction { policy, bytes_max, keys_max, .. } = *eviction;
         if let Some(order) = policy.order().filter(|_| policy.counts_uses()) {
@@ -91,7 +91,7 @@ impl Keyspace {
         }
     }
 
-    /// Returns the uses of a namespace, or of the whole shard, and how many keys that has.
+    /// Returns the usage counts and the number of keys of a namespace, or of the whole shard.
     fn uses_mut(&mut self, namespace: Option<usize>) -> (&mut Uses, usize) {
         let Some(index) = namespace else {
             return (Arc::make_mut(&mut self.uses), self.stored.len());
@@ -116,7 +116,7 @@ impl Keyspace {
     fn shrink(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) {
         let Some(order) = goal.policy.order().filter(|_| self.is_over(goal)) else { return };
         self.pass(self.now, goal.keys_max, changes);
-        // One mutation, whatever goes: so whoever has seen a key go never sees it again at an older replica.
+        // All evictions are one mutation, so a client that saw a key evicted never sees it on a stale replica.
         let revision = Revision(self.applied.0 + 1);
         let evicted = if order == Order::Ttl && !self.is_narrowed(goal) {
             self.evict_next_to_expire(goal, before, changes)
@@ -171,7 +171,7 @@ impl Keyspace {
         going.len() as u64
     }
 
-    /// Takes keys off the small queue of S3-FIFO, and evicts those that nobody has used.
+    /// Pops keys from the small queue of S3-FIFO, and evicts the unused ones.
     fn evict_unused_new(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) -> u32 {
         let (uses, keys) = self.uses_mut(goal.namespace);
         let small = uses.small.clone();
@@ -195,14 +195,14 @@ impl Keyspace {
                 evicted += 1;
             }
         }
-        // Or the queue would be copied to be changed.
+        // Otherwise changing the queue would copy it.
         drop(small);
         self.uses_mut(goal.namespace).0.small.remove(0..taken);
         evicted
     }
 
-    /// Whether the policies of the goal and of the key's own namespace both let it go. A namespace may have got another
-    /// prefix since the key was queued.
+    /// Whether the policies of the goal and of the key's own namespace both allow its eviction. A namespace may have
+    /// changed its prefix since the key was queued.
     fn may_evict(&self, goal: &Goal, stored: &Stored) -> bool {
         let settings = self.namespaces.settings();
         let index = settings.search(stored.key()).ok();
@@ -231,7 +231,7 @@ impl Keyspace {
         evicted
     }
 
-    /// Returns some keys that were there `before`, those first that should go.
+    /// Returns a sample of the keys that existed `before`, best victims first.
     fn draw(&self, goal: &Goal, before: Revision, chance: &mut Chance) -> Vec<Stored> {
         let (seed, is_narrowed) = (chance.draw(), self.is_narrowed(goal));
         let sample = if is_narrowed {
@@ -243,9 +243,9 @@ impl Keyspace {
         let mut drawn: Vec<_> =
             older.map(|stored| (self.rank(goal, stored, seed), stored)).collect();
         drawn.sort_by(|(rank, a), (other, b)| rank.cmp(other).then_with(|| a.key().cmp(b.key())));
-        // Places may overlap.
+        // Sampled ranges may overlap.
         drawn.dedup_by(|(_, a), (_, b)| a.key() == b.key());
-        // Of a small sample no greater part goes than of a full one.
+        // Evict no larger a fraction of a small sample than of a full one.
         let going = if is_narrowed {
             (drawn.len() * GOING_MAX).div_ceil(PLACES * KEYS_EACH)
         } else {
@@ -297,7 +297,7 @@ impl Keyspace {
         sample
     }
 
-    /// Returns what is lower for keys that should go before others.
+    /// Returns a key's eviction rank: the lowest is evicted first.
     fn rank(&self, goal: &Goal, stored: &Stored, seed: u64) -> (bool, u64, u64) {
         let (hash, revision) = (hash(stored.key()), stored.revision().0);
         let (uses, keys) = match goal.namespace {

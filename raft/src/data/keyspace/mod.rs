@@ -1,20 +1,19 @@
-//! The keys and values of a shard, and the only two ways to them: [`View`] for what reads, [`Edit`] for
-//! what writes.
+//! The keys and values of a shard, accessed only through [`View`] for reads and [`Edit`] for writes.
 //!
 //! # Invariants
 //!
 //! 1. A key exists while it is stored and its deadline, if it has one, is after `now`. Keys past
 //!    their deadline are absent at once, and removed a bounded number per entry.
 //! 2. `deadlines` holds one item for each stored key with a deadline, and no other.
-//! 3. `applied` counts the operations that changed a key, and nothing else (D10). The revision of a
-//!    key is that count right after what wrote it.
+//! 3. `applied` counts the operations that changed a key, and nothing else (D10). The revision of a key is that count
+//!    right after its last write.
 //! 4. `bytes` is the sum over all stored keys of what [`counted_bytes`] returns.
 //! 5. Keys and values are copies of the entry's: a slice would pin the buffer it came in.
-//! 6. No collection is empty but a lease, and `collections` counts them.
-//! 7. `expiring_bytes` is the part of `bytes` that keys with a deadline have.
-//! 8. `field_ends` holds one item for each hash with fields that end: when the first of them does.
-//! 9. Where a key does not exist there may be a lease: the right to store it by the lease's revision. Whatever writes or
-//!    deletes the key ends it.
+//! 6. No collection is empty except a lease, and `collections` counts them.
+//! 7. `expiring_bytes` is the share of `bytes` in keys with a deadline.
+//! 8. `field_ends` holds one item for each hash with expiring fields: their earliest deadline.
+//! 9. A missing key may have a lease: the right to store it, conditional on the lease's revision. Any write or delete
+//!    of the key ends the lease.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -39,26 +38,25 @@ pub mod uses;
 use event::{Effect, Event, FIELD_EXPIRY};
 use uses::Uses;
 
-/// What a stored key is counted with besides the bytes of key and value: what says how long they
-/// are, its places in the trees, and what the allocator adds. Measured: 72 to 81 bytes without a
-/// deadline, and some 36 more with one.
+/// Bytes counted per stored key besides key and value: their lengths, its tree slots and allocator overhead. Measured:
+/// 72 to 81 bytes without a deadline, and about 36 more with one.
 pub const KEY_OVERHEAD_BYTES: u64 = 96;
 
-/// Items past which a collection takes so long to free that whoever applies entries leaves it to others.
+/// Item count above which a collection is too slow to free on the apply path.
 const LARGE: usize = 100_000;
 
-/// What an entry leaves behind.
+/// The effects of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// The keys that it changed. One may be there several times; what has merely expired is not.
+    /// The keys that it changed, possibly repeated. Keys that merely expired are not listed.
     pub keys: Vec<Key>,
     /// What it did to each key, in order, expiry included.
     pub events: Vec<Event>,
-    /// Large collections that are gone, and still to be freed.
+    /// Large removed collections that are still to be freed.
     pub gone: Vec<Stored>,
     /// How many keys it removed because their deadline had passed.
     pub expired: u64,
-    /// How many it removed to make room. They are among `keys`.
+    /// How many it evicted. They are among `keys`.
     pub evicted: u64,
 }
 
@@ -69,8 +67,8 @@ impl Changes {
     }
 }
 
-/// What keys held before some writes. It costs less than a clone of the keyspace, beside which each write copies its path
-/// through the trees. It is enough because operations write only the keys that they declare.
+/// The previous contents of written keys. Cheaper than a clone of the keyspace, which makes each write copy its path
+/// through the trees. Sufficient because operations write only the keys that they declare.
 #[derive(Debug, Default)]
 pub struct Undo {
     stored: BTreeMap<Box<[u8]>, Option<Stored>>,
@@ -95,28 +93,28 @@ impl Undo {
 
 /// The keys and values of a shard.
 ///
-/// A clone is a view of this moment. It costs the same whatever is stored, and as long as it lives
-/// the parts that change are copied: drop it soon.
+/// A clone is a point-in-time view. It takes constant time, but while it lives, changed nodes are copied on write: drop
+/// it soon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keyspace {
     /// All keys, those past their deadline and not yet removed included.
     stored: Tree<ByKey>,
     /// Those of them that have a deadline, earliest first.
     deadlines: Tree<ByDeadline>,
-    /// Hashes with fields that end, by which of them has the first.
+    /// Hashes with expiring fields, by earliest field deadline.
     field_ends: Tree<ByDeadline>,
     collections: usize,
     bytes: u64,
     expiring_bytes: u64,
     now: LogTime,
     applied: Revision,
-    /// How often keys are used. Empty where no policy asks for it.
+    /// Key usage counts. Empty unless a policy needs them.
     uses: Arc<Uses>,
     namespaces: namespaces::ShardNamespaces,
 }
 
 impl Keyspace {
-    /// Returns one without keys, at this time and after so many mutations.
+    /// Returns an empty keyspace with this time and mutation count.
     pub fn new(now: LogTime, applied: Revision) -> Self {
         Self { now, applied, ..Self::default() }
     }
@@ -146,12 +144,12 @@ impl Keyspace {
         self.len() == 0
     }
 
-    /// Returns the bytes that the keys count for, those not yet removed included.
+    /// Returns the accounted bytes of all keys, including expired ones not yet removed.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Returns the part of them that keys with a deadline have.
+    /// Returns the accounted bytes of keys with a deadline.
     pub fn expiring_bytes(&self) -> u64 {
         self.expiring_bytes
     }
@@ -161,12 +159,12 @@ impl Keyspace {
         &self.uses
     }
 
-    /// Puts these counts in the place of its own, as a snapshot has them.
+    /// Replaces the usage counts with those of a snapshot.
     pub fn set_uses(&mut self, uses: Uses) {
         self.uses = uses.into();
     }
 
-    /// Whether any key holds something else than plain bytes.
+    /// Whether any key holds a value other than a string.
     pub fn has_collections(&self) -> bool {
         0 < self.collections
     }
@@ -182,13 +180,13 @@ impl Keyspace {
         (stored.is_lease() && stored.lasts_at(self.now)).then_some(stored)
     }
 
-    /// Returns the bytes that a key counts for with all it holds; 0 where it does not exist.
+    /// Returns the accounted bytes of a key and its value; 0 if it does not exist.
     pub fn key_bytes(&self, key: &[u8]) -> u64 {
         let stored = self.stored.get(key).filter(|stored| stored.exists_at(self.now));
         stored.map_or(0, counted_bytes)
     }
 
-    /// Returns the bytes that a collection counts for; 0 where the key holds none.
+    /// Returns the accounted bytes of a collection; 0 if the key holds none.
     pub fn collection_bytes(&self, key: &[u8]) -> u64 {
         if !self.has_collections() {
             return 0;
@@ -212,15 +210,15 @@ impl Keyspace {
         self.stored.last()
     }
 
-    /// Returns the earliest deadline of any stored key, or field of a hash. It has passed if what has expired waits
-    /// for its removal.
+    /// Returns the earliest deadline of any stored key or hash field. It is in the past while expired ones await
+    /// removal.
     pub fn next_deadline(&self) -> Option<LogTime> {
         let first = [self.deadlines.first(), self.field_ends.first()];
         first.into_iter().flatten().filter_map(Stored::deadline).min()
     }
 
-    /// Moves the time on, never back, and removes up to `count_max` expired keys, in the order of
-    /// their deadlines, then of the keys; and as many fields that have ended.
+    /// Advances the time, never backwards, and removes up to `count_max` expired keys, ordered by deadline and then by
+    /// key, and as many expired fields.
     pub fn pass(&mut self, now: LogTime, count_max: u32, changes: &mut Changes) {
         self.now = self.now.max(now);
         for _ in 0..count_max {
@@ -238,7 +236,7 @@ impl Keyspace {
         self.end_fields(usize::try_from(count_max).unwrap_or(usize::MAX), changes);
     }
 
-    /// Removes up to `count_max` fields that have ended, one hash after the other.
+    /// Removes up to `count_max` fields that have expired, one hash after the other.
     fn end_fields(&mut self, mut count_max: usize, changes: &mut Changes) {
         while 0 < count_max
             && let Some(due) = self.field_ends.first()
@@ -246,7 +244,7 @@ impl Keyspace {
         {
             let (key, now) = (due.to_key(), self.now);
             let stored = self.stored.get(key.as_bytes()).expect("the index holds what is stored");
-            // Nobody has changed it.
+            // Expiry is not a mutation.
             let revision = stored.revision();
             let ended =
                 self.update(&key, revision, |hash: &mut Hash| Ok(hash.take_ended(now, count_max)));
@@ -293,7 +291,7 @@ impl Keyspace {
         if let Some(replaced) = &replaced {
             self.forget(replaced);
         }
-        // Last: what was replaced may have been due at the same time.
+        // Last, because the replaced value may have had the same deadline.
         if let Some(due) = due {
             self.deadlines.insert(due);
         }
@@ -303,7 +301,7 @@ impl Keyspace {
         replaced
     }
 
-    /// Begins to record what undoes the writes that follow.
+    /// Starts an undo log for the writes that follow.
     pub fn undo(&self) -> Undo {
         Undo { stored: BTreeMap::new(), applied: self.applied }
     }
@@ -326,7 +324,7 @@ impl Keyspace {
         Some(removed)
     }
 
-    /// Changes a collection that is there, where it lies. Returns the answer, and what has become of it.
+    /// Updates an existing collection in place. Returns the result and the collection's fate.
     fn update<T: Collects, R>(
         &mut self,
         key: &Key,
@@ -366,7 +364,7 @@ impl Keyspace {
         Ok((answer, fate))
     }
 
-    /// Takes what is no longer stored out of the index and the count.
+    /// Drops a removed value from the index and the totals.
     fn forget(&mut self, gone: &Stored) {
         let bytes = counted_bytes(gone);
         self.bytes -= bytes;
@@ -384,14 +382,14 @@ impl Keyspace {
         }
     }
 
-    /// Returns those with a deadline, in its order.
+    /// Returns the keys with a deadline, earliest first.
     #[cfg(test)]
     pub(crate) fn by_deadline(&self) -> Iter<'_> {
         self.deadlines.iter()
     }
 }
 
-/// Returns what a key with its value counts for.
+/// Returns the accounted bytes of a key and its value.
 pub fn counted_bytes(stored: &Stored) -> u64 {
     let value_bytes = match stored {
         Stored::Plain(plain) => plain.value_bytes().len() as u64,
@@ -400,7 +398,7 @@ pub fn counted_bytes(stored: &Stored) -> u64 {
     stored.key().len() as u64 + value_bytes + KEY_OVERHEAD_BYTES
 }
 
-/// What has become of a collection.
+/// The outcome of an update for its collection.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Same,
@@ -408,8 +406,7 @@ enum Fate {
     Empty,
 }
 
-/// A mutation on its way: whatever it changes has one revision. One that changes nothing leaves no
-/// trace.
+/// A mutation in progress: all its changes share one revision. If it changes nothing, it leaves no trace.
 #[derive(Debug)]
 pub struct Edit<'a> {
     keyspace: &'a mut Keyspace,
@@ -431,7 +428,7 @@ impl Edit<'_> {
         self.keyspace.now
     }
 
-    /// Returns when what lives so long from now on expires.
+    /// Returns the deadline for a TTL that starts now.
     pub fn deadline(&self, ttl: TtlMs) -> LogTime {
         LogTime(self.now().0.saturating_add(ttl.0))
     }
@@ -446,12 +443,12 @@ impl Edit<'_> {
         self.keyspace.get(key)
     }
 
-    /// Returns the revision that a condition on it compares with: that of the key, or of a lease on it.
+    /// Returns the revision that conditions compare with: that of the key, or of a lease on it.
     pub fn version(&self, key: &Key) -> Option<Revision> {
         self.get(key).or_else(|| self.keyspace.lease(key)).map(Stored::revision)
     }
 
-    /// Returns until when somebody has a lease on `key`, if anybody has.
+    /// Returns the deadline of the lease on `key`, if there is one.
     pub fn leased_until(&self, key: &Key) -> Option<LogTime> {
         self.keyspace.lease(key).and_then(Stored::deadline)
     }
@@ -463,7 +460,7 @@ impl Edit<'_> {
         revision
     }
 
-    /// Returns the same as a value of this type, which it must have.
+    /// Returns the key's value, which must be of this type.
     pub fn find<T: Typed>(&self, key: &Key) -> Result<Option<&T>, Failure> {
         typed(self.get(key))
     }
@@ -478,7 +475,7 @@ impl Edit<'_> {
         Ok(None)
     }
 
-    /// Returns the plain bytes that are stored under `key`.
+    /// Returns the string stored under `key`.
     pub fn string(&self, key: &Key) -> Result<Option<&Plain>, Failure> {
         self.find(key)
     }
@@ -488,23 +485,23 @@ impl Edit<'_> {
         self.changed
     }
 
-    /// Returns what to draw from.
+    /// Returns the deterministic random generator.
     pub fn chance(&self) -> Chance {
         Chance::new(self.given.seed)
     }
 
-    /// Returns how many items of collections it may look at.
+    /// Returns its budget of collection items to scan.
     pub fn looks(&self) -> Looks<'static> {
         Looks { left: self.given.looks_max, taken: None }
     }
 
-    /// Returns the room that its answer has.
+    /// Returns the size budget of its reply.
     pub fn room(&self) -> Room {
         self.given.room()
     }
 
-    /// Returns up to `count_max` keys that exist, or have a lease, and begin with `prefix`, ascending, of the first
-    /// `looks_max` that are stored there, and whether there may be more.
+    /// Returns up to `count_max` existing or leased keys with `prefix`, ascending, scanning at most `looks_max` stored
+    /// keys, and whether there may be more.
     pub fn keys(&self, prefix: &[u8], count_max: usize, looks_max: usize) -> (Vec<Key>, bool) {
         let mut keys = Vec::new();
         let stored = self.keyspace.iter_from(prefix);
@@ -519,14 +516,14 @@ impl Edit<'_> {
         (keys, false)
     }
 
-    /// Stores plain bytes. Returns whether the key existed.
+    /// Stores a string. Returns whether the key existed.
     pub fn put(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
         let deadline = self.or_default_deadline(key, deadline);
         let revision = self.note(key);
         self.store(key, Stored::new(key, value, revision, deadline))
     }
 
-    /// Stores anything. An empty collection is none, and leaves no key.
+    /// Stores a value of any type. An empty collection leaves no key.
     pub fn put_content(&mut self, key: &Key, content: Content, deadline: Option<LogTime>) {
         match content {
             Content::Value(value) => drop(self.put(key, &value, deadline)),
@@ -539,8 +536,8 @@ impl Edit<'_> {
         }
     }
 
-    /// Changes a collection, or begins one. It keeps its deadline, and goes once it is empty. `update` fails
-    /// before it changes anything.
+    /// Updates or creates a collection. It keeps its deadline, and is removed once empty. `update` may fail only before
+    /// it changes anything.
     pub fn update<T: Collects, R>(
         &mut self,
         key: &Key,
@@ -586,12 +583,12 @@ impl Edit<'_> {
         existed
     }
 
-    /// Takes all steps of `edit`, or none if one of them fails.
+    /// Applies all steps of `edit`, or none if one of them fails.
     pub fn all_or_nothing<T, E>(
         &mut self,
         edit: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
-        // A view costs nothing; the steps then copy the nodes that they change.
+        // A clone is cheap; the steps then copy the nodes that they change.
         let before = self.keyspace.clone();
         let (changes, changed) = (self.changes.keys.len(), self.changed);
         let events = self.changes.events.len();
@@ -656,7 +653,7 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
-    /// Returns the time as of which it reads.
+    /// Returns the time of the read.
     pub fn now(&self) -> LogTime {
         self.now
     }
@@ -670,8 +667,8 @@ impl View<'_> {
         Some(stored)
     }
 
-    /// Whether what ends at this time is there. Where only the leader's time has passed it, the answer will be void: see
-    /// [`View::due`].
+    /// Whether something with this deadline still exists. If only the leader's time has passed it, the result is
+    /// invalid: see [`View::due`].
     pub fn is_there(&self, end: LogTime) -> bool {
         let is_there = self.keyspace.now < end;
         if is_there && end <= self.now {
@@ -680,37 +677,37 @@ impl View<'_> {
         is_there
     }
 
-    /// Returns the same as a value of this type, which it must have.
+    /// Returns the key's value, which must be of this type.
     pub fn find<T: Typed>(&self, key: &Key) -> Result<Option<&T>, Failure> {
         typed(self.get(key))
     }
 
-    /// Returns the plain bytes that are stored under `key`.
+    /// Returns the string stored under `key`.
     pub fn string(&self, key: &Key) -> Result<Option<&Plain>, Failure> {
         self.find(key)
     }
 
-    /// Returns what to draw from.
+    /// Returns the deterministic random generator.
     pub fn chance(&self) -> Chance {
         Chance::new(self.given.seed)
     }
 
-    /// Returns how many items of collections it may look at.
+    /// Returns its budget of collection items to scan.
     pub fn looks(&self) -> Looks<'_> {
         Looks { left: self.given.looks_max, taken: Some(&self.looked) }
     }
 
-    /// Returns how many it has looked at.
+    /// Returns how many items it has scanned.
     pub fn looked(&self) -> usize {
         self.looked.get()
     }
 
-    /// Returns the room that its answer has.
+    /// Returns the size budget of its reply.
     pub fn room(&self) -> Room {
         self.given.room()
     }
 
-    /// Returns a key that exists, as a number says. `None`: there is none, or not where it looked.
+    /// Returns an existing key chosen by `number`. `None`: there is none, or none in the scanned range.
     pub fn any(&self, number: u64) -> Option<&Stored> {
         self.keyspace.stored.any(number).filter(|stored| stored.exists_at(self.now))
     }
@@ -725,9 +722,8 @@ impl View<'_> {
         self.keyspace.is_empty()
     }
 
-    /// Returns the latest deadline that was met which has passed by the leader's time and not yet by the
-    /// log's. What was read then is void: the log's time must move on first, or a key could be absent
-    /// in one answer and present in the next.
+    /// Returns the latest deadline encountered that has passed in the leader's time but not yet in log time. The read
+    /// is then invalid: log time must advance first, or a key could be absent in one reply and present in the next.
     pub fn due(&self) -> Option<LogTime> {
         self.due.get()
     }

@@ -20,7 +20,7 @@ use crate::data::stored::Stored;
 use crate::data::usage::Usage;
 use crate::types::{Key, LogTime};
 
-/// Fewest keys that the counters of a namespace age for. It may have very few in a shard.
+/// Minimum key count assumed when aging a namespace's counters. It may have very few keys in a shard.
 const AGING_KEYS_MIN: u64 = 16;
 
 /// The namespaces of a shard.
@@ -85,7 +85,7 @@ impl ShardNamespaces {
         })
     }
 
-    /// Whether the namespace at `index` counts uses: its policy needs them, and it is half full.
+    /// Whether the namespace at `index` tracks key usage: its policy needs them, and it is half full.
     pub fn counts_uses(&self, index: usize) -> bool {
         self.settings.list().get(index).is_some_and(|it| {
             it.quota_policy().counts_uses()
@@ -217,7 +217,7 @@ impl Keyspace {
 }
 
 impl Edit<'_> {
-    /// Returns the deadline that the namespace of `key` gives to a value that is set without one.
+    /// Returns the default deadline of `key`'s namespace, for values that are set without one.
     pub fn default_deadline(&self, key: &Key) -> Option<LogTime> {
         self.keyspace.namespaces.of(key.as_bytes())?.default_ttl.map(|ttl| self.deadline(ttl))
     }

@@ -1,4 +1,4 @@
-//! A count from 0 to 15 for any key, in a few bytes for each: the sketch of [TinyLFU](https://arxiv.org/abs/1512.00727).
+//! A count from 0 to 15 per key, in a few bytes each: the sketch of [TinyLFU](https://arxiv.org/abs/1512.00727).
 //!
 //! ```text
 //!   hash of a key --> two of the counters --> the lower one: its own count, or a little more
@@ -13,7 +13,7 @@ pub const PAGE_BYTES: usize = 4_096;
 /// Highest count.
 pub const COUNT_MAX: u8 = 15;
 
-/// A part of the counters.
+/// A page of counters.
 pub type Page = [u8; PAGE_BYTES];
 
 /// What aging does to a count.
@@ -26,16 +26,16 @@ pub(super) enum Decay {
 /// Counts, by the hash of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sketch {
-    /// As many as a power of two, or none.
+    /// Empty, or a power of two in length.
     pages: Arc<Vec<Arc<Page>>>,
     /// The page that ages next.
     next: u32,
-    /// Ticks since one did.
+    /// Ticks since a page last aged.
     ticks: u64,
 }
 
 impl Sketch {
-    /// Returns one without pages: [`Sketch::add_page`] adds them.
+    /// Returns a sketch without pages: [`Sketch::add_page`] adds them.
     pub fn new(next: u32, ticks: u64) -> Self {
         Self { pages: Arc::default(), next, ticks }
     }
@@ -50,7 +50,7 @@ impl Sketch {
         &self.pages
     }
 
-    /// Returns which page ages next, and the ticks since one did.
+    /// Returns which page ages next, and the ticks since one last aged.
     pub fn aging(&self) -> (u32, u64) {
         (self.next, self.ticks)
     }
@@ -64,7 +64,7 @@ impl Sketch {
         self.count(first).min(self.count(second))
     }
 
-    /// Makes room for so many counters, and for some in any case.
+    /// Reserves this many counters, and never none.
     pub(super) fn reserve(&mut self, counters: usize) {
         while self.pages.len() * 2 * PAGE_BYTES < counters.max(1) {
             self.widen();
@@ -80,7 +80,7 @@ impl Sketch {
         }
     }
 
-    /// Lets time pass, so that every count decays once in `period` ticks.
+    /// Advances time, so that every count decays once in `period` ticks.
     pub(super) fn age(&mut self, ticks: u64, period: u64, decay: Decay) {
         let pages = self.pages.len() as u64;
         let Some(each) = period.checked_div(pages).map(|each| each.max(1)) else { return };
@@ -103,7 +103,7 @@ impl Sketch {
         self.next = (self.next + 1) % u32::try_from(pages.len()).expect("a hash has fewer places");
     }
 
-    /// Makes room for twice as many counters. Each key finds the counts that it had.
+    /// Doubles the number of counters. Each key keeps its count.
     fn widen(&mut self) {
         let pages = Arc::make_mut(&mut self.pages);
         match pages.len() {

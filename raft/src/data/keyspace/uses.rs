@@ -1,4 +1,4 @@
-//! How keys are used: what [`super::eviction`] goes by. Replicas must agree on it, so it is a part of the state.
+//! Key usage counts, for [`super::eviction`]. Replicas must agree on them, so they are part of the state.
 //!
 //! ```text
 //!              a use        counts decay
@@ -26,13 +26,13 @@ use crate::data::sequence::Sequence;
 
 /// Counters for each key that is stored.
 const COUNTERS_PER_KEY: usize = 8;
-/// The same for S3-FIFO, which must tell one use from none.
+/// The same for S3-FIFO, which must distinguish one use from none.
 const FIFO_COUNTERS_PER_KEY: usize = 24;
-/// LFU: uses for each key that is stored after which all counts are halved.
+/// LFU: uses per stored key after which all counts are halved.
 const HALVED_AFTER: u64 = 16;
-/// LRU: times that all counts are lowered while each key that is stored is used once.
+/// LRU: decrements of all counts per pass of one use per stored key.
 const LOWERED_TIMES: u64 = 2;
-/// S3-FIFO: times that a sketch decays while as many keys are promoted, or become ghosts, as are stored.
+/// S3-FIFO: decays of a sketch while as many keys are promoted, or become ghosts, as are stored.
 const FIFO_DECAYS: u64 = 4;
 /// Decays after which a ghost is forgotten.
 const GHOST_DECAYS: u8 = 3;
@@ -40,22 +40,22 @@ const GHOST_DECAYS: u8 = 3;
 /// How the keys of a shard, or of a namespace, are used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Uses {
-    /// How often, or how lately.
+    /// Frequency or recency.
     pub counts: Sketch,
-    /// S3-FIFO: keys that were evicted from the small queue of late.
+    /// S3-FIFO: keys recently evicted from the small queue.
     pub ghosts: Sketch,
     /// S3-FIFO: the newest keys, oldest first. Some may be gone.
     pub small: Sequence,
 }
 
-/// Returns what a key is known by here.
+/// Returns the hash that identifies a key in the sketches.
 #[expect(clippy::cast_possible_truncation, reason = "half of a hash is enough")]
 pub fn hash(key: &[u8]) -> u32 {
     xxh3_64(key) as u32
 }
 
 impl Uses {
-    /// Returns how often the key with this hash was used of late, or how lately.
+    /// Returns the frequency or recency of the key with this hash.
     pub fn of(&self, hash: u32) -> u8 {
         self.counts.of(hash)
     }
@@ -65,7 +65,7 @@ impl Uses {
         !self.small.is_empty() || !self.ghosts.pages().is_empty()
     }
 
-    /// Counts a use of each of these keys, where `keys` are stored. Counts age as if there were at least `keys_min`.
+    /// Counts a use of each of these keys. `keys` is the number stored; aging assumes at least `keys_min`.
     pub fn add(
         &mut self,
         order: Order,
@@ -92,7 +92,7 @@ impl Uses {
         }
     }
 
-    /// S3-FIFO: a new key joins the small queue, unless it is a ghost. To write one that exists is to use it.
+    /// S3-FIFO: a new key joins the small queue, unless it is a ghost. Writing an existing key counts as a use.
     pub(super) fn note_write(&mut self, event: &Event, keys: usize) {
         let Effect::Put { created, .. } = event.effect else { return };
         let hash = hash(event.key.as_bytes());
@@ -113,7 +113,7 @@ impl Uses {
         self.ghosts.age(1, keys as u64 / FIFO_DECAYS, Decay::Decrement);
     }
 
-    /// S3-FIFO: a key has earned its place in the main part. Those that merely spill into it, in a burst, age nobody.
+    /// S3-FIFO: a key was promoted to the main part. Keys that merely overflow into it in a burst cause no aging.
     pub(super) fn note_promotion(&mut self, keys: usize) {
         self.counts.age(1, keys as u64 / FIFO_DECAYS, Decay::Halve);
     }
