@@ -5,7 +5,7 @@ use crate::command::call::Output;
 use crate::data::{Keys, Operation, Run};
 use crate::types::Value;
 
-/// What Redis says of a missing filter.
+/// Redis's error for a missing filter.
 pub(super) const NOT_FOUND: &str = "ERR not found";
 
 /// The fields of `BF.INFO`: the option that selects each, and its label.

@@ -145,7 +145,7 @@ impl Bloom {
         &self.0
     }
 
-    /// Whether it has changed since this was last asked.
+    /// Returns and clears the changed flag.
     pub fn take_changed(&mut self) -> bool {
         self.0.take_changed()
     }

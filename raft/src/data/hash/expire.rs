@@ -1,5 +1,5 @@
-//! When fields of hashes end: `HEXPIRE`, `HTTL` and their like; and commands that read or set fields together with
-//! their ends.
+//! Expiry of hash fields: the `HEXPIRE` and `HTTL` families, and commands that read or set fields together with their
+//! deadlines.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::data::key::expire::Only;
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
 use crate::types::{LogTime, Value};
 
-/// Has fields end, in seconds from now.
+/// Sets the TTL of fields, in seconds.
 pub const HEXPIRE: Operation = Operation {
     name: "HEXPIRE",
     words: "key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
@@ -28,7 +28,7 @@ pub const HPEXPIRE: Operation = Operation {
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
 };
 
-/// The same at a time.
+/// Sets the deadline of fields, in seconds.
 pub const HEXPIREAT: Operation = Operation {
     name: "HEXPIREAT",
     words: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
@@ -37,7 +37,7 @@ pub const HEXPIREAT: Operation = Operation {
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
 };
 
-/// The same at a time in milliseconds.
+/// The same in milliseconds.
 pub const HPEXPIREAT: Operation = Operation {
     name: "HPEXPIREAT",
     words: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
@@ -46,7 +46,7 @@ pub const HPEXPIREAT: Operation = Operation {
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
 };
 
-/// Has fields last.
+/// Removes the TTL of fields.
 pub const HPERSIST: Operation = Operation {
     name: "HPERSIST",
     words: "key FIELDS numfields field [field ...]",
@@ -69,7 +69,7 @@ pub const HPERSIST: Operation = Operation {
     }),
 };
 
-/// What is left, in seconds.
+/// The remaining TTL, in seconds.
 pub const HTTL: Operation = Operation {
     name: "HTTL",
     words: "key FIELDS numfields field [field ...]",
@@ -87,7 +87,7 @@ pub const HPTTL: Operation = Operation {
     run: Run::Read(|args| ttl(args, u64::saturating_sub)),
 };
 
-/// When they end, in seconds.
+/// The deadline, in seconds.
 pub const HEXPIRETIME: Operation = Operation {
     name: "HEXPIRETIME",
     words: "key FIELDS numfields field [field ...]",
@@ -105,7 +105,7 @@ pub const HPEXPIRETIME: Operation = Operation {
     run: Run::Read(|args| ttl(args, |end, _now| end)),
 };
 
-/// Reads fields and sets when they end.
+/// Reads fields and sets their expiry.
 pub const HGETEX: Operation = Operation {
     name: "HGETEX",
     words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] FIELDS numfields field [field ...]",
@@ -141,7 +141,7 @@ pub const HGETDEL: Operation = Operation {
         Ok(Box::new(move |edit| {
             let (now, mut room) = (edit.now(), edit.room());
             let values = edit.update(&key, |hash: &mut Hash| {
-                // One that is named twice is gone the second time.
+                // A field named twice is missing the second time.
                 let mut gone = BTreeSet::new();
                 let values = fields.iter().map(|field| {
                     let is_there = gone.insert(field.as_bytes());
@@ -159,7 +159,7 @@ pub const HGETDEL: Operation = Operation {
     }),
 };
 
-/// Sets fields and when they end.
+/// Sets fields and their expiry.
 pub const HSETEX: Operation = Operation {
     name: "HSETEX",
     words: "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
@@ -187,13 +187,13 @@ pub const HSETEX: Operation = Operation {
 
 /// There is no such field.
 const ABSENT: i64 = -2;
-/// It lasts.
+/// The field has no TTL.
 const FOR_EVER: i64 = -1;
 /// The condition does not hold.
 const REFUSED: i64 = 0;
-/// It ends then.
+/// The deadline was set.
 const SET: i64 = 1;
-/// That was before now, and it is gone.
+/// The deadline was in the past, so the field was deleted.
 const GONE: i64 = 2;
 
 const INSTEAD: &str = "ask for fewer fields at once";
@@ -204,7 +204,7 @@ fn value(hash: &Hash, field: &Value, now: LogTime) -> Output {
     value.map_or(Output::Nil, |value| Output::Bytes(value.to_bytes()))
 }
 
-/// Has a field end that is there.
+/// Sets the deadline of an existing field.
 fn set_end(hash: &mut Hash, field: &[u8], end: LogTime, now: LogTime) -> i64 {
     if now < end {
         hash.set_end(field, end);
@@ -270,7 +270,7 @@ fn ttl(args: &mut Args<'_>, show: fn(u64, u64) -> u64) -> Result<Read, Failure> 
     }))
 }
 
-/// Takes what is left: `FIELDS`, their number, and as many.
+/// Parses the remaining arguments: `FIELDS`, a count, and that many fields.
 fn fields(args: &mut Args<'_>) -> Result<Vec<Value>, Failure> {
     if args.left() < 3 {
         return Err(args.wrong_number());
@@ -286,7 +286,7 @@ fn fields(args: &mut Args<'_>) -> Result<Vec<Value>, Failure> {
     args.values()
 }
 
-/// What stands behind the number of fields.
+/// What follows the field count.
 #[derive(Clone, Copy, Debug)]
 enum Width {
     Names = 1,
@@ -301,7 +301,7 @@ fn unknown(word: &[u8]) -> Failure {
     Failure(format!("ERR unknown argument: {}", String::from_utf8_lossy(word)).into())
 }
 
-/// Takes a number of fields, and as many. Options may follow.
+/// Parses a count and that many fields. Options may follow.
 fn some_fields(
     args: &mut Args<'_>,
     none: &'static str,
@@ -315,7 +315,7 @@ fn some_fields(
     (0..words).map(|_| args.value()).collect()
 }
 
-/// Takes a time that lies in the future, or is none at all.
+/// Parses an expiry argument into a deadline.
 fn moment(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Moment, Failure> {
     let time = integer(args.bytes()?).ok_or(NOT_AN_INTEGER)?;
     if time < 0 {
@@ -325,7 +325,7 @@ fn moment(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Mo
     ms.map(of).ok_or_else(|| args.invalid_expiry())
 }
 
-/// When fields end that a command reads or sets.
+/// The expiry of the fields that a command reads or sets.
 #[derive(Clone, Copy, Debug)]
 enum End {
     Same,
@@ -334,7 +334,7 @@ enum End {
 }
 
 impl End {
-    /// Sets it for a field that is there.
+    /// Applies it to an existing field.
     fn set(self, hash: &mut Hash, field: &[u8], now: LogTime) {
         match self {
             Self::Same => {}
@@ -348,13 +348,13 @@ impl End {
     }
 }
 
-/// What `HGETEX` and `HSETEX` are asked for, in any order.
+/// The options of `HGETEX` and `HSETEX`, in any order.
 #[derive(Debug)]
 struct Asked {
-    /// Whether all fields must be there, or none.
+    /// Whether all fields must exist, or none.
     exist: Option<bool>,
     end: Option<End>,
-    /// Their names, or names and values by turns.
+    /// Field names, or alternating names and values.
     fields: Vec<Value>,
 }
 

@@ -96,7 +96,7 @@ pub const HLEN: Operation = Operation {
     }),
 };
 
-/// Says whether there is a field.
+/// Checks whether a field exists.
 pub const HEXISTS: Operation = Operation {
     name: "HEXISTS",
     words: "key field",
@@ -128,7 +128,7 @@ pub const HSTRLEN: Operation = Operation {
     }),
 };
 
-/// Returns fields that are drawn.
+/// Returns random fields.
 pub const HRANDFIELD: Operation = Operation {
     name: "HRANDFIELD",
     words: "key [count [WITHVALUES]]",
@@ -139,7 +139,7 @@ pub const HRANDFIELD: Operation = Operation {
     }),
 };
 
-/// Reads in parts.
+/// Iterates with a cursor.
 pub const HSCAN: Operation = Operation {
     name: "HSCAN",
     words: scan::WORDS,

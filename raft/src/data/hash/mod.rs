@@ -1,7 +1,7 @@
-//! Hashes: fields, each with a value, and some with an end.
+//! Hashes: fields with values and optional deadlines.
 //!
-//! A field that has ended is absent at once, as a key is whose deadline has passed, and removed later: a bounded
-//! number with each entry. So whoever looks at fields says when. A hash whose fields have all ended is no key.
+//! Like an expired key, an expired field is absent at once and removed later, a bounded number per entry. So every
+//! lookup passes the time. A hash whose fields have all expired does not exist.
 
 pub mod expire;
 pub mod get;
@@ -14,18 +14,18 @@ use super::sequence::Item;
 use super::zset::SortedSet;
 use crate::types::{Key, LogTime};
 
-/// The latest end of a field: what Redis allows.
+/// The latest field deadline that Redis allows.
 pub const END_MAX: LogTime = LogTime((1 << 46) - 1);
 
 /// Fields with their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hash {
     fields: Map,
-    /// Those that end, with the time as their score. `None` where all last: few hashes pay for it.
+    /// Expiring fields, scored by deadline. `None` if there are none, so few hashes pay for it.
     ends: Option<Box<SortedSet>>,
 }
 
-/// Returns the number whose bits are those of a time: such numbers ascend as the times do.
+/// Reinterprets a time's bits as a float, which preserves the order.
 fn score(end: LogTime) -> f64 {
     f64::from_bits(end.0)
 }
@@ -35,7 +35,7 @@ fn time(score: f64) -> LogTime {
 }
 
 impl Hash {
-    /// Returns how many fields are stored, those that have ended included.
+    /// Returns the number of stored fields, including expired ones.
     pub fn len(&self) -> usize {
         self.fields.len()
     }
@@ -50,27 +50,27 @@ impl Hash {
         &self.fields
     }
 
-    /// Returns those of them that end, if there are any.
+    /// Returns the expiring fields, if there are any.
     pub fn ends(&self) -> Option<&SortedSet> {
         self.ends.as_deref()
     }
 
-    /// Whether it has changed since this was last asked.
+    /// Returns and clears the changed flag.
     pub fn take_changed(&mut self) -> bool {
         self.fields.take_changed()
     }
 
-    /// Returns when a field ends, if it does.
+    /// Returns a field's deadline, if it has one.
     pub fn end(&self, field: &[u8]) -> Option<LogTime> {
         self.ends()?.score(field).map(time)
     }
 
-    /// Returns when the first of them ends.
+    /// Returns the earliest field deadline.
     pub fn first_end(&self) -> Option<LogTime> {
         self.end_at(0)
     }
 
-    /// Returns when the last of them ends, if none lasts.
+    /// Returns the latest field deadline, if every field has one.
     pub fn last_end(&self) -> Option<LogTime> {
         let ends = self.ends().filter(|ends| ends.len() == self.len())?;
         self.end_at(ends.len() - 1)
@@ -80,29 +80,29 @@ impl Hash {
         self.ends()?.range(rank..rank + 1).next().map(|it| time(it.score))
     }
 
-    /// Returns when the latest of those ended that have.
+    /// Returns the latest field deadline that has passed.
     pub fn latest_ended(&self, now: LogTime) -> Option<LogTime> {
         self.end_at(self.ended(now).checked_sub(1)?)
     }
 
-    /// Returns how many have ended.
+    /// Returns how many fields have expired.
     pub fn ended(&self, now: LogTime) -> usize {
         self.ends().map_or(0, |ends| ends.ranks_below(score(now.min(END_MAX)), true))
     }
 
-    /// Returns the value of a field that has not ended.
+    /// Returns the value of an unexpired field.
     pub fn get(&self, field: &[u8], now: LogTime) -> Option<Item<'_>> {
         self.fields.get(field).filter(|_| self.end(field).is_none_or(|end| now < end))
     }
 
-    /// Sets a field that lasts. Returns whether it is new.
+    /// Sets a field without a TTL. Returns whether it is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], now: LogTime) -> bool {
         let is_new = self.keep(field, value, now);
         self.persist(field);
         is_new
     }
 
-    /// Sets a field, which ends when it would have. Returns whether it is new.
+    /// Sets a field and keeps its TTL. Returns whether it is new.
     pub fn keep(&mut self, field: &[u8], value: &[u8], now: LogTime) -> bool {
         let has_ended = self.end(field).is_some_and(|end| end <= now);
         if has_ended {
@@ -111,7 +111,7 @@ impl Hash {
         self.fields.set(field, value) || has_ended
     }
 
-    /// Adds a field as it was stored elsewhere. Returns whether there was none.
+    /// Adds a field as it was stored elsewhere. Returns whether it is new.
     pub fn add(&mut self, field: &[u8], value: &[u8], end: Option<LogTime>) -> bool {
         let is_new = self.fields.set(field, value);
         if let Some(end) = end {
@@ -120,13 +120,13 @@ impl Hash {
         is_new
     }
 
-    /// Has a field end that is there.
+    /// Sets the deadline of an existing field.
     pub fn set_end(&mut self, field: &[u8], end: LogTime) {
         self.ends.get_or_insert_default().set(field, score(end.min(END_MAX)));
         self.fields.touch();
     }
 
-    /// Has a field last. Returns whether it would have ended.
+    /// Removes a field's TTL. Returns whether it had one.
     pub fn persist(&mut self, field: &[u8]) -> bool {
         let Some(ends) = &mut self.ends else { return false };
         let had_end = ends.remove(field);
@@ -139,7 +139,7 @@ impl Hash {
         had_end
     }
 
-    /// Takes a field out. Returns whether it was there.
+    /// Removes a field. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8], now: LogTime) -> bool {
         let was_there = self.get(field, now).is_some();
         self.persist(field);
@@ -147,7 +147,7 @@ impl Hash {
         was_there
     }
 
-    /// Takes out up to `count_max` fields that have ended, in the order of their ends, and returns how many.
+    /// Removes up to `count_max` expired fields, in deadline order, and returns how many.
     pub fn take_ended(&mut self, now: LogTime, count_max: usize) -> usize {
         let count = self.ended(now).min(count_max);
         let Some(ends) = self.ends.as_mut().filter(|_| 0 < count) else { return 0 };
@@ -175,17 +175,17 @@ impl<'a> Seen<'a> {
         Ok(view.find::<Hash>(key)?.map(|hash| Self { hash, view }))
     }
 
-    /// Returns all fields that are stored: [`Seen::has`] tells which of them are there.
+    /// Returns all stored fields: [`Seen::has`] says which are unexpired.
     pub fn stored(self) -> &'a Map {
         &self.hash.fields
     }
 
-    /// Whether a field that is stored is there.
+    /// Whether a stored field is unexpired.
     pub fn has(self, field: &[u8]) -> bool {
         self.hash.end(field).is_none_or(|end| self.view.is_there(end))
     }
 
-    /// Returns how many are there.
+    /// Returns the number of unexpired fields.
     pub fn count(self) -> usize {
         let now = self.view.now();
         // The leader's time may be ahead of the log's.
@@ -202,7 +202,7 @@ impl<'a> Seen<'a> {
         self.hash.fields.get(field).filter(|_| self.has(field))
     }
 
-    /// Returns those that are there.
+    /// Returns the unexpired fields.
     pub fn iter(self) -> impl Iterator<Item = Pair<'a>> {
         self.hash.fields.iter().filter(move |pair| self.has(pair.name.bytes()))
     }

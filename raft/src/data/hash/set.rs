@@ -26,7 +26,7 @@ pub const HMSET: Operation = Operation {
     run: Run::Write(|args| set(args, |_new| Output::Done)),
 };
 
-/// Sets a field where there is none.
+/// Sets a field unless it exists.
 pub const HSETNX: Operation = Operation {
     name: "HSETNX",
     words: "key field value",
@@ -63,7 +63,7 @@ pub const HDEL: Operation = Operation {
     }),
 };
 
-/// Counts.
+/// Increments an integer field.
 pub const HINCRBY: Operation = Operation {
     name: "HINCRBY",
     words: "key field increment",
@@ -90,7 +90,7 @@ pub const HINCRBY: Operation = Operation {
     }),
 };
 
-/// Counts with a fraction.
+/// Increments a float field.
 pub const HINCRBYFLOAT: Operation = Operation {
     name: "HINCRBYFLOAT",
     words: "key field increment",

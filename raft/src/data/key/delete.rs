@@ -1,4 +1,4 @@
-//! Deleting keys: one, and all that begin alike.
+//! Deleting keys, by name or by prefix.
 
 use crate::command::call::Output;
 use crate::command::{CommandResult, Condition};
@@ -15,8 +15,8 @@ pub fn delete(edit: &mut Edit<'_>, key: &Key, condition: Condition) -> CommandRe
     }
 }
 
-/// It goes to each shard, again and again until nothing is left there: no entry may stall a shard. How
-/// many keys an entry removes is among its words, for replicas of two releases must agree.
+/// Sent to each shard repeatedly until no key is left, because no entry may stall a shard. The number of keys per entry
+/// is an argument, so that replicas of different releases agree.
 pub const DELPREFIX: Operation = Operation {
     name: "DELPREFIX",
     words: "prefix count",
@@ -49,5 +49,5 @@ pub const DEL: Operation = Operation {
     }),
 };
 
-/// Its other name: no deletion here keeps others waiting.
+/// An alias: deletion never blocks other commands here.
 pub const UNLINK: Operation = Operation { name: "UNLINK", ..DEL };

@@ -1,9 +1,9 @@
-//! Whether keys are there, and what they hold.
+//! Existence and types of keys.
 
 use crate::command::call::Output;
 use crate::data::{Keys, Operation, Run};
 
-/// Counts those that are there.
+/// Counts the keys that exist.
 pub const EXISTS: Operation = Operation {
     name: "EXISTS",
     words: "key [key ...]",
@@ -18,7 +18,7 @@ pub const EXISTS: Operation = Operation {
     }),
 };
 
-/// Counts all.
+/// Counts all keys.
 pub const DBSIZE: Operation = Operation {
     name: "DBSIZE",
     words: "",
@@ -29,10 +29,10 @@ pub const DBSIZE: Operation = Operation {
     }),
 };
 
-/// Its other name.
+/// An alias.
 pub const TOUCH: Operation = Operation { name: "TOUCH", ..EXISTS };
 
-/// Finds some key. The number is drawn by who asks, for replicas must agree.
+/// Returns a random key. The caller supplies the random number, because replicas must agree.
 pub const RANDOMKEY: Operation = Operation {
     name: "RANDOMKEY",
     words: "number",
@@ -47,7 +47,7 @@ pub const RANDOMKEY: Operation = Operation {
     }),
 };
 
-/// Says what is stored under a key.
+/// Returns the type of a key.
 pub const TYPE: Operation = Operation {
     name: "TYPE",
     words: "key",

@@ -1,4 +1,4 @@
-//! `EXPIRE` and its family: when a key ends.
+//! `EXPIRE` and its family: setting a key's deadline.
 
 use crate::command::call::Output;
 use crate::data::args::{Args, MILLISECOND, Moment, SECOND};
@@ -44,7 +44,7 @@ pub const PEXPIREAT: Operation = Operation {
 
 const NX_ALONE: &str = "ERR NX and XX, GT or LT options at the same time are not compatible";
 
-/// What must hold for the deadline that is there. No deadline counts as the latest of all.
+/// A condition on the current deadline. No deadline counts as infinitely late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::data) struct Only {
     /// Whether there must be one.
@@ -54,7 +54,7 @@ pub(in crate::data) struct Only {
 }
 
 impl Only {
-    /// Returns what one option says.
+    /// Returns the condition of one option.
     pub(in crate::data) fn of(option: &[u8]) -> Option<Self> {
         let any = Self::default();
         Some(match option {
@@ -87,7 +87,7 @@ impl Only {
         Ok(only)
     }
 
-    /// Whether `after` may take the place of `before`.
+    /// Whether `after` may replace `before`.
     pub(in crate::data) fn allows(self, before: Option<LogTime>, after: LogTime) -> bool {
         let is_later = before.is_some_and(|before| before < after);
         let is_earlier = before.is_none_or(|before| after < before);
@@ -111,7 +111,7 @@ fn expire(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Wr
     }))
 }
 
-/// Gives a key that exists another deadline, or none. One that has passed deletes it.
+/// Sets or clears the deadline of an existing key. A deadline in the past deletes it.
 pub(in crate::data) fn set_deadline(edit: &mut Edit<'_>, key: &Key, deadline: Option<LogTime>) {
     if deadline.is_some_and(|deadline| deadline <= edit.now()) {
         edit.remove(key);

@@ -1,4 +1,4 @@
-//! `ITEMS`: any collection in parts, as exports read them.
+//! `ITEMS`: paging through any collection, for exports.
 
 use crate::command::call::Output;
 use crate::data::collection::Collection;
@@ -19,7 +19,7 @@ pub const ITEMS: Operation = Operation {
         Ok(Box::new(move |view| {
             let Some(stored) = view.get(&key) else { return Ok(Output::Nil) };
             let Some(collection) = stored.collection() else { return Ok(Output::Nil) };
-            // Half of the answer: an item may take the other half.
+            // Half of the reply budget: a single item may take the other half.
             let bytes = view.room().bytes() / 2;
             let (items, next) = match collection {
                 Collection::List(list) => {
@@ -78,7 +78,7 @@ pub const ITEMS: Operation = Operation {
     }),
 };
 
-/// Returns the items of a page that are there, with their values, and where the next page begins.
+/// Returns the existing items of a page, with their values, and the next cursor.
 fn shown(
     (page, next): (Vec<Pair<'_>>, u64),
     has: impl Fn(&[u8]) -> bool,

@@ -1,8 +1,8 @@
-//! Leases on keys that are missed, so that of many who would fetch a value one does.
+//! Leases on cache misses, so that only one of many clients fetches the value.
 //!
 //! ```text
-//!   MISSLEASE k 10000 -> 41      no such key: who got this stores it if its version is still 41
-//!   MISSLEASE k 10000 -> -9800   another has the lease, for so long
+//!   MISSLEASE k 10000 -> 41      no such key: the holder stores it if its version is still 41
+//!   MISSLEASE k 10000 -> -9800   another client holds the lease, for this many ms
 //!   DEL k                        ends it, and what was fetched before is refused
 //! ```
 
@@ -11,7 +11,7 @@ use crate::data::{Keys, Operation, Run};
 use crate::limits;
 use crate::types::TtlMs;
 
-/// The lease is a version that the key has although it does not exist, which conditions know.
+/// The lease gives a missing key a version, which conditional writes compare with.
 pub const MISSLEASE: Operation = Operation {
     name: "MISSLEASE",
     words: "key milliseconds",

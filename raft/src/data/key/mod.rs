@@ -1,4 +1,4 @@
-//! What can be done to any key, whatever is stored there.
+//! Operations on keys of any type.
 
 pub mod delete;
 pub mod dump;

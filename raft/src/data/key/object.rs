@@ -1,4 +1,4 @@
-//! How a key is kept.
+//! A key's encoding and memory usage.
 
 use crate::command::call::Output;
 use crate::data::args::{SYNTAX_ERROR, integer};
@@ -8,15 +8,15 @@ use crate::data::map::{Map, Pair};
 use crate::data::stored::Stored;
 use crate::data::{Keys, Operation, Run};
 
-/// Longest value that Redis keeps beside its header.
+/// Longest value that Redis embeds in its object header.
 const EMBEDDED_BYTES_MAX: usize = 44;
 /// Most items of a collection that it packs, and most bytes of each.
 const PACKED_MAX: usize = 128;
 const PACKED_BYTES_MAX: usize = 64;
-/// Most members of a set that are numbers and kept as such.
+/// Most members of an intset.
 const NUMBERS_MAX: usize = 512;
 
-/// Says how a value is kept, in the words of Redis.
+/// Returns a value's encoding, in Redis's terms.
 pub const OBJECT: Operation = Operation {
     name: "OBJECT",
     words: "ENCODING|REFCOUNT key",
@@ -42,7 +42,7 @@ pub const OBJECT: Operation = Operation {
     }),
 };
 
-/// Says what a key costs.
+/// Returns a key's memory usage.
 pub const MEMORY: Operation = Operation {
     name: "MEMORY",
     words: "USAGE key [SAMPLES count]",

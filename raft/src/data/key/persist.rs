@@ -1,4 +1,4 @@
-//! `PERSIST`: a key stays.
+//! `PERSIST`: removing a TTL.
 
 use super::expire::set_deadline;
 use crate::command::call::Output;

@@ -18,7 +18,7 @@ pub const RENAME: Operation = Operation {
     }),
 };
 
-/// Moves a value to where nothing is.
+/// Moves a value unless the target exists.
 pub const RENAMENX: Operation = Operation {
     name: "RENAMENX",
     words: "key newkey",

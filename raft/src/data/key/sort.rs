@@ -1,11 +1,11 @@
-//! `SORT`: the items of a list or a set in an order, which other keys may say.
+//! `SORT`: sorting the items of a list or a set, optionally by other keys.
 //!
 //! ```text
 //!   SORT {game}players BY {game}level:* GET # GET {game}name:*->first
 //!                         the item takes the place of the star     the item itself, a field of a hash
 //! ```
 //!
-//! The keys that a pattern stands for are where it is: its tag says the slot, as that of a key does.
+//! The keys that a pattern names must be in the same slot: its hash tag determines the slot, like that of a key.
 
 use std::cmp::Ordering;
 
@@ -21,7 +21,7 @@ use crate::data::number::float;
 use crate::data::{Failure, Keys, Operation, Run, WRONG_TYPE};
 use crate::types::{Key, Slot};
 
-/// Sorts, and may store what comes.
+/// Sorts, and may store the result.
 pub const SORT: Operation = Operation {
     name: "SORT",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]",
@@ -45,7 +45,7 @@ pub const SORT: Operation = Operation {
     }),
 };
 
-/// Sorts. [`SORT`] is this where it stores nothing.
+/// Sorts. A [`SORT`] that stores nothing becomes this.
 pub const SORT_RO: Operation = Operation {
     name: "SORT_RO",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
@@ -60,7 +60,7 @@ pub const SORT_RO: Operation = Operation {
 /// In a pattern: the item.
 const ITEM: &[u8] = b"#";
 
-/// Returns the options with what is behind them.
+/// Returns the options with their arguments.
 fn options(words: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
     let mut rest = words.get(1..).unwrap_or_default().iter();
     std::iter::from_fn(move || {
@@ -81,7 +81,7 @@ pub fn keys(words: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     options(words).filter(is_key).map(|(_, word)| word)
 }
 
-/// Has a call that stores nothing be one that reads: it needs no place in the log.
+/// Turns a call that stores nothing into a read, which needs no log entry.
 pub fn reading(mut call: Call) -> Call {
     let is_sort = Operation::numbered(call.operation).is_some_and(|it| it.name == SORT.name);
     if is_sort && options(&call.words).all(|(option, _)| option != b"STORE") {
@@ -90,13 +90,13 @@ pub fn reading(mut call: Call) -> Call {
     call
 }
 
-/// Makes sure that patterns stand for keys of this slot, in the words of Redis Cluster.
+/// Checks that patterns name keys of this slot, with Redis Cluster's errors.
 pub fn check_patterns(words: &[Bytes], slot: Slot) -> Result<(), Failure> {
     for (option, pattern) in options(words) {
         if option == b"STORE" || !pattern.contains(&b'*') {
             continue;
         }
-        // With another item in the place of the star it has another slot, but where that is outside of the tag.
+        // Another item in place of the star changes the slot, unless the star is outside the hash tag.
         let other = pattern.iter().map(|byte| if *byte == b'*' { b'+' } else { *byte });
         let slots = [Slot::of_bytes(pattern), Slot::of_bytes(&other.collect::<Vec<_>>())];
         if slots != [slot; 2] {
@@ -107,13 +107,13 @@ pub fn check_patterns(words: &[Bytes], slot: Slot) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is asked for.
+/// The parsed arguments.
 #[derive(Debug)]
 struct Sort {
     key: Key,
-    /// What says the order, if that is not the items themselves.
+    /// The pattern to sort by, if not the items themselves.
     by: Option<Bytes>,
-    /// What is told of each item, if that is not itself.
+    /// The patterns to return for each item, if not the item itself.
     get: Vec<Bytes>,
     limit: Option<(i64, i64)>,
     descending: bool,
@@ -121,7 +121,7 @@ struct Sort {
     destination: Option<Key>,
 }
 
-/// An item with what it is sorted by. Without any it comes first.
+/// An item with its sort key. Items without one come first.
 struct Weighed {
     item: Bytes,
     number: f64,
@@ -161,7 +161,7 @@ impl Sort {
         Ok(Output::List(told))
     }
 
-    /// Returns what is told of an item: itself, or what each pattern leads to.
+    /// Returns the reply for an item: itself, or the value of each pattern.
     fn told(&self, view: &View<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
         if self.get.is_empty() {
             return vec![Some(item.clone())];
@@ -173,7 +173,7 @@ impl Sort {
     fn sorted(&self, view: &View<'_>, stores: bool) -> Result<Vec<Bytes>, Failure> {
         let Some(stored) = view.get(&self.key) else { return Ok(Vec::new()) };
         let collection = stored.collection().ok_or(WRONG_TYPE)?;
-        // A pattern without a star says that the order does not matter. What is stored has one in any case.
+        // A pattern without a star disables sorting. A stored result still has a defined order.
         let is_set = matches!(collection, Collection::Set(_));
         let by = self.by.as_ref();
         let any_order = by.is_some_and(|by| !by.contains(&b'*'));
@@ -220,7 +220,7 @@ fn weigh(
         None => Some(item.clone()),
     };
     let number = match &text {
-        // As C reads it, nothing is 0.
+        // As in C, an empty string parses as 0.
         Some(text) if !alpha && !text.is_empty() => {
             float(text).or(Err("ERR One or more scores can't be converted into double"))?
         }
@@ -239,7 +239,7 @@ impl Weighed {
     }
 }
 
-/// Returns what a pattern leads to for an item: a value, or a field of a hash.
+/// Resolves a pattern for an item, to a value or a hash field.
 fn found(view: &View<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
     if pattern == ITEM {
         return Some(item.clone());

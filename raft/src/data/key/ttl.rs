@@ -1,4 +1,4 @@
-//! `TTL` and its family: when a key ends, if ever.
+//! `TTL` and its family: reading a key's deadline.
 
 use crate::command::call::Output;
 use crate::data::args::Args;
@@ -10,7 +10,7 @@ const ABSENT: i64 = -2;
 /// The key lives for ever.
 const FOR_EVER: i64 = -1;
 
-/// What is left, in seconds.
+/// The remaining TTL, in seconds.
 pub const TTL: Operation = Operation {
     name: "TTL",
     words: "key",
@@ -19,7 +19,7 @@ pub const TTL: Operation = Operation {
     run: Run::Read(|args| ttl(args, |deadline, now| rounded(deadline - now))),
 };
 
-/// What is left, in milliseconds.
+/// The remaining TTL, in milliseconds.
 pub const PTTL: Operation = Operation {
     name: "PTTL",
     words: "key",

@@ -83,7 +83,7 @@ pub const LREM: Operation = Operation {
                     found.push(at);
                 }
             }
-            // From behind, so that the numbers of the others stay.
+            // Back to front, so that the other indexes stay valid.
             found.sort_unstable();
             edit.update(&key, |list: &mut List| {
                 found.iter().rev().for_each(|at| list.remove(*at..at + 1));

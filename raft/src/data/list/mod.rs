@@ -1,4 +1,4 @@
-//! Lists: items in the order in which they were put there.
+//! Lists: items in insertion order.
 
 use std::ops::{Deref, DerefMut, Range};
 
@@ -37,7 +37,7 @@ impl End {
 }
 
 impl List {
-    /// Puts an item to an end.
+    /// Pushes an item at an end.
     fn put(&mut self, end: End, item: &[u8]) {
         match end {
             End::Left => self.0.insert(0, item),
@@ -45,7 +45,7 @@ impl List {
         }
     }
 
-    /// Returns where the items at an end lie, so many at most.
+    /// Returns the index range of up to `count` items at an end.
     fn at_end(&self, end: End, count: usize) -> Range<usize> {
         let count = count.min(self.len());
         match end {
@@ -54,14 +54,14 @@ impl List {
         }
     }
 
-    /// Returns the number of the item that a client names; negative ones count from behind.
+    /// Resolves a client's index; negative ones count from the back.
     fn place(&self, at: i64) -> Option<usize> {
         let from_end = || self.len().checked_sub(usize::try_from(at.unsigned_abs()).ok()?);
         let place = if at < 0 { from_end() } else { usize::try_from(at).ok() };
         place.filter(|place| *place < self.len())
     }
 
-    /// Returns all items with their numbers, from the front or from behind.
+    /// Returns all items with their indexes, forwards or in reverse.
     fn from(&self, behind: bool) -> impl Iterator<Item = (usize, Item<'_>)> {
         let (forwards, backwards) = if behind { (0, self.len()) } else { (self.len(), 0) };
         let forwards = self.range(0..forwards).enumerate();

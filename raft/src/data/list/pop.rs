@@ -36,7 +36,7 @@ pub const LMPOP: Operation = Operation {
     run: Run::Write(pop_several),
 };
 
-/// Takes an item from the front, and waits for one.
+/// Pops from the front, blocking while the list is empty.
 pub const BLPOP: Operation = Operation {
     name: "BLPOP",
     words: "key [key ...] timeout",
@@ -45,7 +45,7 @@ pub const BLPOP: Operation = Operation {
     run: Run::Write(|args| pop_one(args, End::Left)),
 };
 
-/// Takes an item from the back, and waits for one.
+/// Pops from the back, blocking while the list is empty.
 pub const BRPOP: Operation = Operation {
     name: "BRPOP",
     words: "key [key ...] timeout",
@@ -54,7 +54,7 @@ pub const BRPOP: Operation = Operation {
     run: Run::Write(|args| pop_one(args, End::Right)),
 };
 
-/// Takes items, and waits for some.
+/// Pops items, blocking while there are none.
 pub const BLMPOP: Operation = Operation {
     name: "BLMPOP",
     words: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
@@ -77,7 +77,7 @@ pub const LMOVE: Operation = Operation {
     run: Run::Write(move_between),
 };
 
-/// Moves an item, and waits for one.
+/// Moves an item, blocking while there is none.
 pub const BLMOVE: Operation = Operation {
     name: "BLMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
@@ -112,7 +112,7 @@ pub const BRPOPLPUSH: Operation = Operation {
     }),
 };
 
-/// Takes `COUNT` and its number, or neither.
+/// Parses an optional `COUNT` and its number.
 pub fn count(args: &mut Args<'_>) -> Result<usize, Failure> {
     match args.option().as_deref() {
         None => Ok(1),
@@ -162,7 +162,7 @@ fn pop_one(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
     }))
 }
 
-/// Takes up to so many items from an end of a list that is there: the outermost comes first.
+/// Pops up to this many items from an end of an existing list, outermost first.
 fn take(edit: &mut Edit<'_>, key: &Key, end: End, count: usize) -> Result<Vec<Output>, Failure> {
     let mut room = edit.room();
     edit.by(if end == End::Left { "LPOP" } else { "RPOP" }).update(key, |list: &mut List| {

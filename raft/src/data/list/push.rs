@@ -1,11 +1,11 @@
-//! Putting items to the ends of lists.
+//! Pushing items onto lists.
 
 use super::{End, List};
 use crate::command::call::Output;
 use crate::data::args::Args;
 use crate::data::{Failure, Keys, Operation, Run, Write};
 
-/// Puts items to the front.
+/// Pushes items at the front.
 pub const LPUSH: Operation = Operation {
     name: "LPUSH",
     words: "key item [item ...]",
@@ -14,7 +14,7 @@ pub const LPUSH: Operation = Operation {
     run: Run::Write(|args| push(args, End::Left, true)),
 };
 
-/// Puts items to the back.
+/// Pushes items at the back.
 pub const RPUSH: Operation = Operation {
     name: "RPUSH",
     words: "key item [item ...]",
@@ -23,7 +23,7 @@ pub const RPUSH: Operation = Operation {
     run: Run::Write(|args| push(args, End::Right, true)),
 };
 
-/// Puts items to the front of a list that is there.
+/// Pushes items at the front of an existing list.
 pub const LPUSHX: Operation = Operation {
     name: "LPUSHX",
     words: "key item [item ...]",
@@ -32,7 +32,7 @@ pub const LPUSHX: Operation = Operation {
     run: Run::Write(|args| push(args, End::Left, false)),
 };
 
-/// Puts items to the back of a list that is there.
+/// Pushes items at the back of an existing list.
 pub const RPUSHX: Operation = Operation {
     name: "RPUSHX",
     words: "key item [item ...]",

@@ -61,7 +61,7 @@ pub const SMOVE: Operation = Operation {
     }),
 };
 
-/// Takes members out.
+/// Pops random members.
 pub const SPOP: Operation = Operation {
     name: "SPOP",
     words: "key [count]",
@@ -81,7 +81,7 @@ pub const SPOP: Operation = Operation {
             });
             let members = members.collect::<Result<Vec<_>, Failure>>()?;
             edit.update(&key, |set: &mut Set| {
-                // From behind, so that the numbers of the others stay.
+                // Back to front, so that the other indexes stay valid.
                 drawn.iter().rev().for_each(|at| set.take(*at));
                 Ok(())
             })?;

@@ -1,4 +1,4 @@
-//! What several sets have together, in common, or not.
+//! Union, intersection and difference of sets.
 
 use super::Set;
 use crate::command::call::Output;
@@ -10,7 +10,7 @@ use crate::data::sequence::Item;
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
 use crate::types::Key;
 
-/// Members of any.
+/// The union.
 pub const SUNION: Operation = Operation {
     name: "SUNION",
     words: "key [key ...]",
@@ -19,7 +19,7 @@ pub const SUNION: Operation = Operation {
     run: Run::Read(|args| read(args, union)),
 };
 
-/// Members of all.
+/// The intersection.
 pub const SINTER: Operation = Operation {
     name: "SINTER",
     words: "key [key ...]",
@@ -28,7 +28,7 @@ pub const SINTER: Operation = Operation {
     run: Run::Read(|args| read(args, common)),
 };
 
-/// Members of the first alone.
+/// The difference.
 pub const SDIFF: Operation = Operation {
     name: "SDIFF",
     words: "key [key ...]",
@@ -37,7 +37,7 @@ pub const SDIFF: Operation = Operation {
     run: Run::Read(|args| read(args, difference)),
 };
 
-/// Stores the members of any.
+/// Stores the union.
 pub const SUNIONSTORE: Operation = Operation {
     name: "SUNIONSTORE",
     words: "destination key [key ...]",
@@ -46,7 +46,7 @@ pub const SUNIONSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, union)),
 };
 
-/// Stores the members of all.
+/// Stores the intersection.
 pub const SINTERSTORE: Operation = Operation {
     name: "SINTERSTORE",
     words: "destination key [key ...]",
@@ -55,7 +55,7 @@ pub const SINTERSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, common)),
 };
 
-/// Stores the members of the first alone.
+/// Stores the difference.
 pub const SDIFFSTORE: Operation = Operation {
     name: "SDIFFSTORE",
     words: "destination key [key ...]",
@@ -64,7 +64,7 @@ pub const SDIFFSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, difference)),
 };
 
-/// Counts the members of all.
+/// Counts the intersection.
 pub const SINTERCARD: Operation = Operation {
     name: "SINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
@@ -79,7 +79,7 @@ pub const SINTERCARD: Operation = Operation {
     }),
 };
 
-/// Takes the words of `SINTERCARD` and its like.
+/// Parses the arguments of `SINTERCARD` and similar commands.
 pub fn keys_and_limit(args: &mut Args<'_>) -> Result<(Vec<Key>, usize), Failure> {
     let too_few = "ERR Number of keys can't be greater than number of args";
     let none = "ERR numkeys should be greater than 0";
@@ -95,7 +95,7 @@ pub fn keys_and_limit(args: &mut Args<'_>) -> Result<(Vec<Key>, usize), Failure>
     Ok((keys, if limit == 0 { usize::MAX } else { limit }))
 }
 
-/// What becomes of several sets, some of which may not be there. Each member comes once.
+/// Combines several sets, some of which may be missing. Yields each member once.
 type Combine = for<'a> fn(&[Option<&'a Set>], Looks<'_>) -> Result<Vec<Item<'a>>, Failure>;
 
 fn read(args: &mut Args<'_>, combine: Combine) -> Result<Read, Failure> {

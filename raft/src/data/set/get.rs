@@ -4,7 +4,7 @@ use super::Set;
 use crate::command::call::Output;
 use crate::data::{Failure, Keys, Operation, Run, scan};
 
-/// Says whether there is a member.
+/// Checks whether a member exists.
 pub const SISMEMBER: Operation = Operation {
     name: "SISMEMBER",
     words: "key member",
@@ -20,7 +20,7 @@ pub const SISMEMBER: Operation = Operation {
     }),
 };
 
-/// Says the same of several.
+/// Checks several members.
 pub const SMISMEMBER: Operation = Operation {
     name: "SMISMEMBER",
     words: "key member [member ...]",
@@ -71,7 +71,7 @@ pub const SMEMBERS: Operation = Operation {
     }),
 };
 
-/// Returns members that are drawn.
+/// Returns random members.
 pub const SRANDMEMBER: Operation = Operation {
     name: "SRANDMEMBER",
     words: "key [count]",
@@ -80,7 +80,7 @@ pub const SRANDMEMBER: Operation = Operation {
     run: Run::Read(|args| scan::random(args, "", Set::names, |_pair| Output::Nil)),
 };
 
-/// Reads in parts.
+/// Iterates with a cursor.
 pub const SSCAN: Operation = Operation {
     name: "SSCAN",
     words: scan::WORDS,

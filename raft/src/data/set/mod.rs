@@ -1,4 +1,4 @@
-//! Sets: members, each of them once.
+//! Sets of unique members.
 
 pub mod change;
 pub mod combine;
@@ -12,7 +12,7 @@ use super::map::Map;
 use super::scan::Names;
 use crate::types::Key;
 
-/// Members. Nothing belongs to them.
+/// Members, as a map without values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Set(Map);
 

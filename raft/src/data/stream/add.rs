@@ -1,4 +1,4 @@
-//! Adding entries to streams, and taking them out.
+//! Adding and removing stream entries.
 
 use std::ops::Range;
 
@@ -62,7 +62,7 @@ pub const XDEL: Operation = Operation {
     }),
 };
 
-/// Says which id was the last.
+/// Sets the last id.
 pub const XSETID: Operation = Operation {
     name: "XSETID",
     words: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
@@ -107,15 +107,15 @@ pub const XSETID: Operation = Operation {
     }),
 };
 
-/// What Redis says where a key must be there.
+/// Redis's error for a missing key.
 pub(super) const NO_SUCH_KEY: &str = "ERR no such key";
 
-/// Entries that go together where a few more may stay: as many as Redis keeps in a piece.
+/// Entries that approximate trimming removes together: the size of a Redis stream node.
 pub(super) const PIECE: usize = 100;
-/// Most that go at once then, unless a client says otherwise.
+/// Default limit of entries that one approximate trim removes.
 const LIMIT: usize = 100 * PIECE;
 
-/// Takes all that is left as ids.
+/// Parses the remaining arguments as ids.
 pub(super) fn ids(args: &mut Args<'_>) -> Result<Vec<Id>, Failure> {
     let mut ids = vec![Id::parse(args.bytes()?, 0)?];
     while 0 < args.left() {
@@ -127,9 +127,9 @@ pub(super) fn ids(args: &mut Args<'_>) -> Result<Vec<Id>, Failure> {
 /// Which id an entry gets.
 #[derive(Clone, Copy, Debug)]
 enum Wanted {
-    /// That of the current time.
+    /// Generated from the current time.
     Next,
-    /// One of this time.
+    /// Generated within this millisecond.
     At(u64),
     This(Id),
 }
@@ -144,26 +144,26 @@ impl Wanted {
     }
 }
 
-/// What is to go.
+/// What to trim.
 #[derive(Clone, Copy, Debug)]
 struct Trim {
     keeps: Keeps,
-    /// Whether a few more may stay.
+    /// Whether trimming is approximate.
     about: bool,
-    /// Most that go. 0: all.
+    /// Most entries to remove. 0: no limit.
     limit: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Keeps {
-    /// So many.
+    /// This many.
     Last(usize),
-    /// Those from this on.
+    /// Those from this id on.
     From(Id),
 }
 
 impl Trim {
-    /// Takes what is said behind `MAXLEN` or `MINID`.
+    /// Parses the arguments after `MAXLEN` or `MINID`.
     fn take(trim: &mut Option<Self>, option: &str, args: &mut Args<'_>) -> Result<(), Failure> {
         if trim.is_some() {
             return Err(
@@ -285,7 +285,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
 }
 
 impl Stream {
-    /// Takes out the entries that are there.
+    /// Removes the entries at these positions.
     fn remove(&mut self, places: Range<usize>) {
         self.0.remove(places);
     }
@@ -311,7 +311,7 @@ mod tests {
 
     use super::*;
 
-    /// Half a thousand entries, of which about 55 are to stay: pieces go as a whole.
+    /// 500 entries, trimmed to about 55: only whole pieces are removed.
     #[test]
     fn trims_that_are_about_right_take_pieces() {
         let field = [Bytes::from_static(b"f")];

@@ -1,4 +1,4 @@
-//! What consumers have taken and not acknowledged: looking at it, ending it, and taking it over.
+//! Pending entries, delivered but not acknowledged: listing, acknowledging and claiming them.
 
 use std::ops::RangeInclusive;
 
@@ -13,7 +13,7 @@ use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
 use crate::types::{Key, LogTime};
 
-/// Ends what a consumer has taken.
+/// Acknowledges entries.
 pub const XACK: Operation = Operation {
     name: "XACK",
     words: "key group id [id ...]",
@@ -31,7 +31,7 @@ pub const XACK: Operation = Operation {
     }),
 };
 
-/// Shows what is taken.
+/// Lists pending entries.
 pub const XPENDING: Operation = Operation {
     name: "XPENDING",
     words: "key group [[IDLE min-idle-time] start end count [consumer]]",
@@ -49,7 +49,7 @@ pub const XPENDING: Operation = Operation {
     }),
 };
 
-/// Takes entries over.
+/// Claims entries.
 pub const XCLAIM: Operation = Operation {
     name: "XCLAIM",
     words: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
@@ -58,7 +58,7 @@ pub const XCLAIM: Operation = Operation {
     run: Run::Write(claim),
 };
 
-/// Finds entries to take over.
+/// Finds and claims idle entries.
 pub const XAUTOCLAIM: Operation = Operation {
     name: "XAUTOCLAIM",
     words: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
@@ -67,7 +67,7 @@ pub const XAUTOCLAIM: Operation = Operation {
     run: Run::Write(claim_next),
 };
 
-/// Entries that `XAUTOCLAIM` takes, unless a client says otherwise, and how many it looks at for each.
+/// Default count of `XAUTOCLAIM`. It scans up to `LOOKS_EACH` entries for each.
 const COUNT: usize = 100;
 /// The largest count that Redis accepts.
 const COUNT_MAX: usize = usize::MAX >> 5;
@@ -82,7 +82,7 @@ fn found<'a>(
     found.ok_or_else(|| no_group(key, name))
 }
 
-/// Returns what a group has taken, in short.
+/// Returns the summary of a group's pending entries.
 fn sum(stream: &Stream, group: Group) -> Output {
     let places = stream.pending(group, &(Id::ZERO..=Id::MAX));
     let (count, end) = (places.len(), places.end);
@@ -155,20 +155,20 @@ fn pending(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Read, Failure> 
     }))
 }
 
-/// Returns a number for an answer.
+/// Returns a number for a reply.
 pub(super) fn number(number: u64) -> Output {
     Output::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// How entries are taken over.
+/// The options of a claim.
 #[derive(Clone, Copy, Debug, Default)]
 struct Claim {
-    /// How long ago they must have been given to another.
+    /// The minimum idle time.
     least_idle: u64,
-    /// Since when they count as taken, where not since now.
+    /// The delivery time to set, if not now.
     given: Option<Given>,
     times: Option<u64>,
-    /// Whether entries that nobody has taken are taken, too.
+    /// Whether entries that are not pending are claimed too.
     force: bool,
     ids_alone: bool,
 }
@@ -181,7 +181,7 @@ enum Given {
 }
 
 impl Claim {
-    /// Returns since when entries count as taken that are taken now. What makes no sense is now.
+    /// Returns the delivery time of entries claimed now. An invalid time counts as now.
     fn given(&self, now: LogTime) -> LogTime {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
         let given = match self.given {
@@ -192,7 +192,7 @@ impl Claim {
         u64::try_from(given).ok().filter(|ms| *ms <= now.0).map_or(now, LogTime)
     }
 
-    /// Returns how an entry is kept that is taken over. `None`: it stays where it is.
+    /// Returns the pending record of a claimed entry. `None`: it is not claimed.
     fn of(&self, before: Option<Pending>, now: LogTime) -> Option<Pending> {
         let is_due = match before {
             Some(before) => self.least_idle <= idle(now, before.given),
@@ -336,7 +336,7 @@ fn claim_next(args: &mut Args<'_>) -> Result<Write, Failure> {
 }
 
 impl Stream {
-    /// Gives a consumer what others had.
+    /// Transfers pending entries to a consumer.
     fn hand_over(&mut self, group: Group, name: &[u8], claimed: Vec<(Id, Pending)>, now: LogTime) {
         if claimed.is_empty() {
             return;

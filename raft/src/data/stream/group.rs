@@ -1,4 +1,4 @@
-//! Groups: consumers that share the entries of a stream, and what each has taken and not yet acknowledged.
+//! Consumer groups, which share the entries of a stream, and their pending (unacknowledged) entries.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -18,7 +18,7 @@ use crate::types::{Key, LogTime};
 #[derive(Clone, Copy, Debug)]
 pub struct Group {
     pub(super) number: u64,
-    /// The last entry that it was given.
+    /// The last delivered id.
     pub last: Id,
     /// How many entries it has read since the stream began, if that is known.
     pub read: Option<u64>,
@@ -27,20 +27,20 @@ pub struct Group {
 /// A member of a group.
 #[derive(Clone, Copy, Debug)]
 pub struct Consumer {
-    /// What its entries name it by.
+    /// The number by which its pending entries refer to it.
     pub number: u64,
-    /// When it last took something.
+    /// When it was last seen.
     pub seen: LogTime,
 }
 
-/// An entry that a consumer has taken and not acknowledged.
+/// An entry that was delivered but not acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct Pending {
     /// The number of that consumer.
     pub consumer: u64,
-    /// When it was last given to one.
+    /// The last delivery time.
     pub given: LogTime,
-    /// How often it was.
+    /// The delivery count.
     pub times: u64,
 }
 
@@ -68,7 +68,7 @@ impl Pending {
     }
 }
 
-/// Takes the name of a group or a consumer. It is kept, and compared, more often than any value.
+/// Parses the name of a group or a consumer. Names are stored and compared more often than any value.
 pub(super) fn name(args: &mut Args<'_>) -> Result<Bytes, Failure> {
     let (name, most) = (args.bytes()?.clone(), limits::KEY_BYTES_MAX);
     if most < name.len() {
@@ -78,27 +78,27 @@ pub(super) fn name(args: &mut Args<'_>) -> Result<Bytes, Failure> {
     Ok(name)
 }
 
-/// Says that there is no such group.
+/// Returns the error for a missing group.
 pub(super) fn no_group(key: &Key, group: &[u8]) -> Failure {
     let (key, group) = (String::from_utf8_lossy(key.as_bytes()), String::from_utf8_lossy(group));
     Failure(format!("NOGROUP No such key '{key}' or consumer group '{group}'").into())
 }
 
-/// Returns what the record of a name begins with.
+/// Returns the prefix of a record that is keyed by name.
 fn named(kind: u8, of: &[u8], name: &[u8]) -> Vec<u8> {
     let mut place = [&[kind], of].concat();
     put_text(&mut place, name);
     place
 }
 
-/// Returns what the records of a number begin with.
+/// Returns the prefix of records that are keyed by number.
 fn numbered(kind: u8, number: u64) -> [u8; 9] {
     let mut place = [kind; 9];
     place[1..].copy_from_slice(&number.to_be_bytes());
     place
 }
 
-/// Returns the name in a record, and what belongs to it.
+/// Returns the name in a record, and its data.
 fn named_in(record: Item<'_>, at: usize) -> (Item<'_>, &[u8]) {
     let name = text_at(record.bytes(), at);
     let value = &record.bytes()[name.end..];
@@ -112,7 +112,7 @@ impl Stream {
         self.0.find(&place).1.map(|record| Group::of(&record.bytes()[place.len()..]))
     }
 
-    /// Returns all groups with their names, in the order of these.
+    /// Returns all groups with their names, in name order.
     pub fn groups(&self) -> Vec<(Item<'_>, Group)> {
         let records = self.0.range(self.with(&[GROUP]));
         let groups = records.map(|record| named_in(record, 1));
@@ -121,7 +121,7 @@ impl Stream {
         groups
     }
 
-    /// Begins a group. There is none of this name.
+    /// Creates a group. The name must be unused.
     pub fn add_group(&mut self, name: &[u8], last: Id, read: Option<u64>) -> Group {
         let group = Group { number: self.next_number(), last, read };
         self.set_group(name, group);
@@ -154,7 +154,7 @@ impl Stream {
         self.0.find(&place).1.map(|record| Consumer::of(&record.bytes()[place.len()..]))
     }
 
-    /// Returns all members of a group with their names, in the order of these.
+    /// Returns all consumers of a group with their names, in name order.
     pub fn consumers(&self, group: Group) -> Vec<(Item<'_>, Consumer)> {
         let records = self.0.range(self.with(&numbered(CONSUMER, group.number)));
         let consumers = records.map(|record| named_in(record, 9));
@@ -163,7 +163,7 @@ impl Stream {
         all
     }
 
-    /// Notes that a consumer does something now. It joins the group if it is new.
+    /// Records a consumer's activity, and creates it if it is new.
     pub fn see(&mut self, group: Group, name: &[u8], seen: LogTime) -> Consumer {
         let known = self.consumer(group, name).map(|it| it.number);
         let number = known.unwrap_or_else(|| self.next_number());
@@ -175,7 +175,7 @@ impl Stream {
         Consumer { number, seen }
     }
 
-    /// Removes a consumer and what it has taken. Returns how many entries that were.
+    /// Removes a consumer and its pending entries. Returns their number.
     pub(super) fn remove_consumer(
         &mut self,
         group: Group,
@@ -196,13 +196,13 @@ impl Stream {
         Ok(ids.len())
     }
 
-    /// Returns an entry that a member of the group has taken.
+    /// Returns a pending entry of the group.
     pub(super) fn pending_entry(&self, group: Group, id: Id) -> Option<Pending> {
         let place = [&numbered(PENDING, group.number), &id.to_bytes()[..]].concat();
         self.0.find(&place).1.map(|record| Pending::of(&record.bytes()[place.len()..]))
     }
 
-    /// Returns where the entries with these ids are that members of the group have taken.
+    /// Returns the positions of the group's pending entries with these ids.
     pub fn pending(&self, group: Group, ids: &RangeInclusive<Id>) -> Range<usize> {
         self.places(&numbered(PENDING, group.number), ids)
     }
@@ -218,7 +218,7 @@ impl Stream {
         })
     }
 
-    /// Returns where the entries with these ids are that a consumer has taken.
+    /// Returns the positions of a consumer's pending entries with these ids.
     pub fn taken_by(&self, consumer: Consumer, ids: &RangeInclusive<Id>) -> Range<usize> {
         self.places(&numbered(TAKEN, consumer.number), ids)
     }
@@ -228,7 +228,7 @@ impl Stream {
         self.0.range(places).map(|record| Id::of(&record.bytes()[9..]))
     }
 
-    /// Gives an entry to a consumer, whoever had it before.
+    /// Assigns an entry to a consumer, replacing any previous owner.
     pub fn give(&mut self, group: Group, id: Id, pending: Pending) {
         let taken = |consumer| [&numbered(TAKEN, consumer), &id.to_bytes()[..]].concat();
         let before = self.pending_entry(group, id).map(|it| it.consumer);
@@ -246,7 +246,7 @@ impl Stream {
         self.0.settle(&record, place);
     }
 
-    /// Notes that an entry is done with. Returns whether anybody had taken it.
+    /// Acknowledges an entry. Returns whether it was pending.
     pub(super) fn acknowledge(&mut self, group: Group, id: Id) -> bool {
         let Some(pending) = self.pending_entry(group, id) else { return false };
         for number in [numbered(PENDING, group.number), numbered(TAKEN, pending.consumer)] {
@@ -255,7 +255,7 @@ impl Stream {
         true
     }
 
-    /// Puts the record of a group or a consumer in its place.
+    /// Inserts or replaces the record of a group or a consumer.
     pub(super) fn settle_named(&mut self, record: &[u8]) {
         let name = text_at(record, if record[0] == GROUP { 1 } else { 9 });
         self.0.settle(record, name.end);
@@ -268,8 +268,7 @@ impl Stream {
         numbers
     }
 
-    /// Returns how many entries came up to this one since the stream began, if that can be told: not behind entries
-    /// that were deleted.
+    /// Returns how many entries were ever added up to this one, unless deletions make that unknown.
     pub fn read_upto(&self, id: Id) -> Option<u64> {
         let (head, len) = (self.head(), self.len() as u64);
         if head.added == 0 {
@@ -289,13 +288,13 @@ impl Stream {
         }
     }
 
-    /// Whether entries behind this one were deleted, and not only the oldest.
+    /// Whether entries after this one were deleted, other than the oldest.
     pub(super) fn has_gaps(&self, from: Id) -> bool {
         let deleted = self.head().deleted;
         !self.is_empty() && deleted != Id::ZERO && from <= deleted
     }
 
-    /// Returns how many entries a group has still to read, if that can be told as Redis tells it.
+    /// Returns how many entries a group has yet to read, if Redis's method can compute that.
     pub(super) fn lag(&self, group: Group) -> Option<u64> {
         let added = self.head().added;
         let read = group.read.filter(|_| !self.has_gaps(group.last));

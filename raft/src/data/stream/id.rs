@@ -1,4 +1,4 @@
-//! The ids of entries: a time in milliseconds, and a number among those of that time.
+//! Entry ids: a time in milliseconds, and a sequence number within it.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -7,28 +7,28 @@ use crate::command::call::Output;
 use crate::data::Failure;
 use crate::types::LogTime;
 
-/// What Redis says of a text that is none.
+/// Redis's error for an invalid id.
 pub const INVALID: &str = "ERR Invalid stream ID specified as stream command argument";
 
 /// The id of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id(u128);
 
-/// Bytes of an id. They ascend with it.
+/// Bytes of an encoded id. They sort in id order.
 pub const ID_BYTES: usize = 16;
 
 impl Id {
-    /// Below all that entries have.
+    /// Lower than any entry's id.
     pub const ZERO: Self = Self(0);
     /// The greatest.
     pub const MAX: Self = Self(u128::MAX);
 
-    /// Puts one together.
+    /// Builds an id from its parts.
     pub fn new(ms: u64, number: u64) -> Self {
         Self(u128::from(ms) << 64 | u128::from(number))
     }
 
-    /// Reads one, which may lack its second part.
+    /// Parses an id, whose sequence number may be omitted.
     pub fn parse(text: &[u8], number: u64) -> Result<Self, Failure> {
         let mut parts = text.splitn(2, |byte| *byte == b'-').map(whole);
         match (parts.next().flatten(), parts.next()) {
@@ -38,12 +38,12 @@ impl Id {
         }
     }
 
-    /// Reads the ends of a range: `-` and `+` are the least and the greatest, and a ( excludes what it stands before.
+    /// Parses the bounds of a range: `-` and `+` are the least and the greatest id, and a leading ( excludes.
     pub fn range(first: &[u8], last: &[u8]) -> Result<RangeInclusive<Self>, Failure> {
         Ok(Self::start(first)?..=Self::end(last)?)
     }
 
-    /// Reads the first end of a range.
+    /// Parses the start of a range.
     pub fn start(text: &[u8]) -> Result<Self, Failure> {
         match text {
             b"-" => Ok(Self::ZERO),
@@ -73,12 +73,12 @@ impl Id {
         self.0.checked_add(1).map(Self)
     }
 
-    /// Returns the id that an entry gets by itself at this time, behind `self`.
+    /// Returns the id generated at this time for the entry after `self`.
     pub fn next_at(self, now: LogTime) -> Option<Self> {
         if self.ms() < now.0 { Some(Self::new(now.0, 0)) } else { self.next() }
     }
 
-    /// Returns that of an entry that is given its time alone.
+    /// Returns the next id when only its time is specified.
     pub fn next_of(self, ms: u64) -> Option<Self> {
         match self.next() {
             _ if self.ms() != ms => Some(Self::new(ms, 0)),
@@ -91,7 +91,7 @@ impl Id {
         (self.0 >> 64) as u64
     }
 
-    /// Returns its second part.
+    /// Returns its sequence number.
     #[expect(clippy::cast_possible_truncation, reason = "the lower half of 128 bits")]
     pub fn number(self) -> u64 {
         self.0 as u64
@@ -108,13 +108,13 @@ impl Id {
         Self(u128::from_be_bytes(*bytes.expect("a record has all its parts")))
     }
 
-    /// Returns it for an answer.
+    /// Returns it as a reply.
     pub fn output(self) -> Output {
         Output::Bytes(self.to_string().into())
     }
 }
 
-/// Reads a number that has nothing but digits.
+/// Parses a number of digits only.
 pub fn whole(text: &[u8]) -> Option<u64> {
     let digits = str::from_utf8(text).ok()?;
     if text.iter().all(u8::is_ascii_digit) { digits.parse().ok() } else { None }

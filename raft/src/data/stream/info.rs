@@ -1,4 +1,4 @@
-//! `XINFO`: what is known of a stream beside its entries.
+//! `XINFO`: a stream's metadata.
 
 use super::add::{NO_SUCH_KEY, PIECE};
 use super::claim::number;
@@ -13,7 +13,7 @@ use crate::data::sequence::Item;
 use crate::data::{Failure, Keys, Operation, Run};
 use crate::types::LogTime;
 
-/// Says what is known of a stream.
+/// Describes a stream.
 pub const XINFO: Operation = Operation {
     name: "XINFO",
     words: "STREAM|GROUPS|CONSUMERS key [group] [FULL [COUNT count]]",
@@ -61,7 +61,7 @@ pub const XINFO: Operation = Operation {
 /// Entries of each kind that `FULL` returns, unless a client says otherwise.
 const COUNT: usize = 10;
 
-/// Takes `FULL`, and returns how many entries come then.
+/// Parses `FULL`, and returns how many entries to list.
 fn full(args: &mut Args<'_>) -> Result<Option<usize>, Failure> {
     let wrong = "ERR unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.";
     let words = (args.option(), args.option());
@@ -85,7 +85,7 @@ fn option(known: Option<u64>) -> Output {
     known.map_or(Output::Nil, number)
 }
 
-/// Returns what is there with and without `FULL`.
+/// Returns the fields that are common to replies with and without `FULL`.
 fn beginning(stream: &Stream) -> Vec<(&'static str, Output)> {
     let (head, len) = (stream.head(), stream.len());
     let first = stream.first().map_or(Id::ZERO, |it| it.id);
@@ -132,7 +132,7 @@ fn consumer(stream: &Stream, name: Item<'_>, consumer: Consumer, now: LogTime) -
     ])
 }
 
-/// Returns all that is known, with up to `count` entries of each kind.
+/// Returns the full reply, with up to `count` entries of each kind.
 fn all(stream: &Stream, count: usize, mut room: Room) -> Result<Output, Failure> {
     let entries = Stream::outputs(stream.entries(stream.all()).take(count), &mut room)?;
     let groups = stream.groups().into_iter();

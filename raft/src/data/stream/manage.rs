@@ -1,4 +1,4 @@
-//! `XGROUP`: making groups, and ending them.
+//! `XGROUP`: managing consumer groups.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::data::collection::Content;
 use crate::data::{Failure, Keys, Operation, Run, Write};
 use crate::types::Key;
 
-/// Makes groups, and ends them.
+/// Creates and destroys groups.
 pub const XGROUP: Operation = Operation {
     name: "XGROUP",
     words: "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id|$|consumer] [MKSTREAM] [ENTRIESREAD entries-read]",
@@ -62,7 +62,7 @@ fn unknown(what: &str) -> Failure {
     Failure(format!("ERR unknown subcommand '{what}'. Try XGROUP HELP.").into())
 }
 
-/// Makes sure that there is a stream.
+/// Fails unless the stream exists.
 fn expect(stream: Option<&Stream>) -> Result<&Stream, Failure> {
     stream.ok_or_else(|| "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.".into())
 }
@@ -71,7 +71,7 @@ fn expect_group(stream: &Stream, key: &Key, name: &[u8]) -> Result<Group, Failur
     stream.group(name).ok_or_else(|| no_such_group(key, name))
 }
 
-/// Says that a stream has no such group.
+/// Returns the error for a missing group.
 pub(super) fn no_such_group(key: &Key, name: &[u8]) -> Failure {
     let (key, name) = (String::from_utf8_lossy(key.as_bytes()), String::from_utf8_lossy(name));
     Failure(format!("NOGROUP No such consumer group '{name}' for key name '{key}'").into())
@@ -87,13 +87,13 @@ fn destroy(key: Key, name: Bytes) -> Write {
     })
 }
 
-/// Behind which entry a group reads.
+/// The id after which a group reads.
 #[derive(Clone, Copy, Debug)]
 struct Start {
     /// `None`: the last one.
     id: Option<Id>,
     read: Option<u64>,
-    /// Whether the stream is made, too.
+    /// Whether to create the stream too.
     makes: bool,
 }
 

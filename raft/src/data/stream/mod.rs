@@ -1,7 +1,7 @@
 //! Streams: entries in the order of their ids, and groups whose consumers share them.
 //!
-//! All that a stream has is records in one [`Sequence`], in the order of their bytes. So a change costs its own size,
-//! whatever the stream holds, and how many records lie between two places takes as long as finding them.
+//! A whole stream is stored as records in one [`Sequence`], in byte order. So a change costs its own size, whatever the
+//! stream holds, and counting the records between two positions costs only their lookups.
 //!
 //! ```text
 //!   0 head                             last id | greatest deleted id | entries ever added u64 | last number u64
@@ -14,13 +14,13 @@
 //!   id: time u64 | number u64      name, field, value: length of 1 or 4 bytes | bytes      big-endian
 //! ```
 //!
-//! Groups and consumers have numbers, for a pending entry has to name both, and their names may be long. Entries come
-//! last: they are added behind all.
+//! Groups and consumers have numbers, because a pending entry refers to both and their names may be long. Entries sort
+//! last, so adding one appends.
 //!
 //! # Invariants
 //!
-//! 1. A stream has a head, and so is there without an entry.
-//! 2. Numbers are given once.
+//! 1. A stream has a head, so it exists even without entries.
+//! 2. Numbers are never reused.
 //! 3. For each `pending` there is one `taken`, and a consumer of the group with that number.
 
 use std::ops::{Range, RangeInclusive};
@@ -57,10 +57,10 @@ const PENDING: u8 = 3;
 const TAKEN: u8 = 4;
 const ENTRY: u8 = 5;
 
-/// What the commands that read streams say of answers that are too large.
+/// The hint in errors for stream replies that are too large.
 const INSTEAD: &str = "ask for fewer entries with COUNT";
 
-/// What is known of a stream beside its entries.
+/// A stream's metadata.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Head {
     /// The greatest id that an entry ever had.
@@ -99,7 +99,7 @@ impl<'a> Entry<'a> {
         Self { id: Id::of(&record.bytes()[1..]), record }
     }
 
-    /// Returns its fields and their values by turns.
+    /// Returns its fields and values, alternating.
     pub fn fields(self) -> impl Iterator<Item = Item<'a>> {
         let mut at = 1 + ID_BYTES;
         std::iter::from_fn(move || {
@@ -109,7 +109,7 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// Returns it for an answer.
+    /// Returns it as a reply.
     fn output(self) -> Output {
         let fields = self.fields().map(|it| Output::Bytes(it.to_bytes())).collect();
         Output::List(vec![self.id.output(), Output::List(fields)])
@@ -117,17 +117,17 @@ impl<'a> Entry<'a> {
 }
 
 impl Stream {
-    /// Returns all that it has.
+    /// Returns all its records.
     pub fn records(&self) -> &Sequence {
         &self.0
     }
 
-    /// Whether it has changed since this was last asked.
+    /// Returns and clears the changed flag.
     pub fn take_changed(&mut self) -> bool {
         self.0.take_changed()
     }
 
-    /// Puts a record behind all. Returns whether it belongs there, and is one.
+    /// Appends a record. Returns whether it is valid and in order.
     pub fn load(&mut self, record: &[u8]) -> bool {
         let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
         let ascends = last.map_or(record.first() == Some(&HEAD), |last| last.bytes() < record);
@@ -138,7 +138,7 @@ impl Stream {
         is_right
     }
 
-    /// Returns what is known of it beside its entries.
+    /// Returns its metadata.
     pub fn head(&self) -> Head {
         self.0.get(0).map_or_else(Head::default, |head| Head::of(head.bytes()))
     }
@@ -157,23 +157,23 @@ impl Stream {
         self.len() == 0
     }
 
-    /// Returns where its entries are.
+    /// Returns the positions of its entries.
     pub fn all(&self) -> Range<usize> {
         self.0.find(&[ENTRY]).0..self.0.len()
     }
 
-    /// Returns where those with these ids are.
+    /// Returns the positions of those with these ids.
     pub fn between(&self, ids: &RangeInclusive<Id>) -> Range<usize> {
         self.places(&[ENTRY], ids)
     }
 
-    /// Returns where those behind an id are.
+    /// Returns the positions of those after an id.
     pub fn behind(&self, id: Id) -> Range<usize> {
         let end = self.0.len();
         id.next().map_or(end..end, |next| self.between(&(next..=Id::MAX)))
     }
 
-    /// Returns the entries that are there.
+    /// Returns the entries at these positions.
     pub fn entries(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = Entry<'_>> {
         self.0.range(places).map(Entry::of)
     }
@@ -188,7 +188,7 @@ impl Stream {
         self.entries(self.all()).next()
     }
 
-    /// Returns entries for an answer.
+    /// Returns entries as replies.
     fn outputs<'a>(
         entries: impl Iterator<Item = Entry<'a>>,
         room: &mut Room,
@@ -197,20 +197,20 @@ impl Stream {
         Ok(Output::List(entries.collect::<Result<_, _>>()?))
     }
 
-    /// Says what is known of it beside its entries.
+    /// Sets its metadata.
     pub fn set_counts(&mut self, last: Id, deleted: Id, added: u64) {
         let head = Head { last, deleted, added, ..self.head() };
         self.set_head(&head);
     }
 
-    /// Puts an entry behind all. It must [fit](fits).
+    /// Appends an entry. It must [fit](fits).
     pub fn add(&mut self, id: Id, fields: &[Bytes]) {
         let head = self.head();
         self.set_head(&Head { last: id, added: head.added.saturating_add(1), ..head });
         self.0.add(&record_of(id, fields));
     }
 
-    /// Returns where the records are that begin with `prefix`.
+    /// Returns the positions of the records with `prefix`.
     fn with(&self, prefix: &[u8]) -> Range<usize> {
         let mut end = prefix.to_vec();
         while let Some(last) = end.pop() {
@@ -222,7 +222,7 @@ impl Stream {
         self.0.find(prefix).0..self.0.find(&end).0
     }
 
-    /// Returns where those are that begin with `prefix` and one of these ids.
+    /// Returns the positions of the records with `prefix` followed by one of these ids.
     fn places(&self, prefix: &[u8], ids: &RangeInclusive<Id>) -> Range<usize> {
         let place = |id: Id| self.0.find(&[prefix, &id.to_bytes()].concat()).0;
         let start = place(*ids.start());
@@ -231,12 +231,12 @@ impl Stream {
     }
 }
 
-/// Whether an entry with these fields and values is as long as one may be.
+/// Whether an entry with these fields and values is within the size limit.
 pub fn fits(fields: &[Bytes]) -> bool {
     1 + ID_BYTES + fields.iter().map(|it| 4 + it.len()).sum::<usize>() <= limits::VALUE_BYTES_MAX
 }
 
-/// Returns an entry as it lies.
+/// Returns an entry's record.
 fn record_of(id: Id, fields: &[Bytes]) -> Vec<u8> {
     let bytes = fields.iter().map(|it| 4 + it.len()).sum::<usize>();
     let mut record = Vec::with_capacity(1 + ID_BYTES + bytes);
@@ -246,9 +246,9 @@ fn record_of(id: Id, fields: &[Bytes]) -> Vec<u8> {
     record
 }
 
-/// Whether these bytes are a record, as one who reads them expects.
+/// Whether these bytes are a well-formed record.
 pub(super) fn is_record(record: &[u8]) -> bool {
-    /// Whether there are texts, and so many bytes behind them.
+    /// Whether they are strings followed by this many bytes.
     fn are_texts(mut bytes: &[u8], count: usize, behind: usize) -> bool {
         for _ in 0..count {
             let len = match bytes.first() {

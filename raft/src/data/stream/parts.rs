@@ -1,7 +1,7 @@
-//! A stream in parts, as exports have it, and how it is put together again.
+//! Exporting a stream in parts, and reassembling it.
 //!
-//! The parts are its records but for those that follow from others. Whoever sends them may have changed them, and may
-//! send some twice. So each finds its own place, and what holds for the whole is made to hold.
+//! The parts are its records, except derived ones. A client may have altered them, or send some twice. So each is
+//! inserted at its own position, and the stream's invariants are re-established.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use crate::command::call::Output;
 use crate::data::sequence::Item;
 use crate::data::{Keys, Operation, Run};
 
-/// Puts parts together.
+/// Loads exported parts.
 pub const XLOAD: Operation = Operation {
     name: "XLOAD",
     words: "key item [item ...]",
@@ -32,13 +32,13 @@ pub const XLOAD: Operation = Operation {
     }),
 };
 
-/// In a place: it is that of an entry, by how many there had ever been.
+/// Flags a cursor that points at an entry, counted among all entries ever added.
 const IS_ENTRY: u64 = 1 << 62;
 
 impl Stream {
-    /// Returns some of its records, but for those that follow from others: about `count`, or so many bytes; and the place
-    /// of the next. 0 stands for the beginning and for the end. An entry that is there throughout is among them, whatever
-    /// is added and trimmed meanwhile.
+    /// Returns about `count` records or this many bytes, omitting derived records, and the next cursor. Cursor 0 is
+    /// both start and end. An entry that exists throughout the scan is returned, whatever is added or trimmed
+    /// meanwhile.
     pub fn part(&self, place: u64, count: usize, bytes: usize) -> (Vec<Item<'_>>, u64) {
         let (entries, added) = (self.all(), self.head().added);
         let taken = self.with(&[TAKEN]);
@@ -67,7 +67,7 @@ impl Stream {
         (items, next)
     }
 
-    /// Puts in what [`Stream::part`] returned.
+    /// Loads what [`Stream::part`] returned.
     pub fn restore<'a>(&mut self, records: impl Iterator<Item = &'a [u8]>) {
         let mut head = self.head();
         if self.records().is_empty() {
@@ -135,7 +135,7 @@ mod tests {
         let parts = || groups.iter().chain(&entries).map(|item| item.bytes());
         copy.restore(parts());
         assert!(copy == whole, "it is too long to print");
-        // Once more changes nothing.
+        // Restoring is idempotent.
         copy.restore(parts());
         assert!(copy == whole);
     }

@@ -29,7 +29,7 @@ pub const XRANGE: Operation = Operation {
     run: Run::Read(|args| range(args, false)),
 };
 
-/// Returns a range from behind.
+/// Returns a range in reverse.
 pub const XREVRANGE: Operation = Operation {
     name: "XREVRANGE",
     words: "key end start [COUNT count]",

@@ -1,6 +1,6 @@
-//! `XREAD` and `XREADGROUP`: what came behind an entry, in one stream or several.
+//! `XREAD` and `XREADGROUP`: reading the entries after an id, in one or more streams.
 //!
-//! Both answer at once, with nil where there is nothing. Who serves a client that waits calls again: see
+//! Both reply at once, with nil if there is nothing. For a blocked client, the caller retries: see
 //! [`crate::data::wait`].
 
 use std::ops::Range;
@@ -18,7 +18,7 @@ use crate::data::stored::Typed;
 use crate::data::{Failure, Keys, Operation, Run};
 use crate::types::{Key, LogTime};
 
-/// Reads behind entries.
+/// Reads the entries after given ids.
 pub const XREAD: Operation = Operation {
     name: "XREAD",
     words: "[COUNT count] [BLOCK timeout] STREAMS key [key ...] id [id ...]",
@@ -78,7 +78,7 @@ pub const XUNREAD: Operation = Operation {
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);
         Ok(Box::new(move |view| {
-            // A key of another type has no such group either: that ends the wait of its consumers.
+            // A key of another type has no such group either: that unblocks its consumers.
             let found = view.get(&key).and_then(Stream::of);
             let found = found.and_then(|stream| Some((stream, stream.group(&group)?)));
             let (stream, group) = found.ok_or_else(|| no_group(&key, &group))?;
@@ -87,13 +87,13 @@ pub const XUNREAD: Operation = Operation {
     }),
 };
 
-/// Most entries of a stream that a consumer is given at once: notes of them take less than a value may.
+/// Most entries per stream in one delivery: their pending records stay below the value size limit.
 const GIVEN_MAX: usize = 10_000;
 
-/// Where things are among the words of these commands.
+/// The positions of these commands' arguments.
 #[derive(Clone, Debug, Default)]
 pub struct Places {
-    /// How long the client waits.
+    /// The blocking timeout.
     pub patience: Option<usize>,
     /// The name of the group.
     pub group: Option<usize>,
@@ -127,22 +127,22 @@ impl Places {
     }
 }
 
-/// Puts the answer together: nil where there is nothing.
+/// Builds the reply: nil if there is nothing.
 fn answer(read: Vec<(Output, Output)>) -> Output {
     if read.is_empty() { Output::Nil } else { Output::Named(read) }
 }
 
-/// Behind what a client reads.
+/// The id after which a client reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum After {
     This(Id),
-    /// The last entry that is there, and so nothing.
+    /// The stream's last entry, so nothing is returned.
     Last,
-    /// The last that the group was given.
+    /// The group's last delivered entry.
     Given,
 }
 
-/// What is asked for.
+/// The parsed arguments.
 #[derive(Debug)]
 struct Asked {
     count: usize,
@@ -197,14 +197,14 @@ impl Asked {
     }
 }
 
-/// Reads for how many milliseconds a client waits at most. 0 is for ever.
+/// Parses the blocking timeout in milliseconds. 0 is for ever.
 pub fn patience_ms(text: &[u8]) -> Result<u64, Failure> {
     let ms = crate::data::args::integer(text);
     let ms = ms.ok_or("ERR timeout is not an integer or out of range")?;
     u64::try_from(ms).or(Err("ERR timeout is negative".into()))
 }
 
-/// The room for entries: fewer come where they are long, for who reads goes on behind the last.
+/// The reply's size budget. Long entries shorten the page; the client continues after the last.
 #[derive(Debug)]
 struct Page {
     room: Room,
@@ -218,7 +218,7 @@ impl Page {
         Self { room, left: room.bytes() / 2, is_empty: true }
     }
 
-    /// Puts an entry there. `None`: there is no room for more. Only the first can fail.
+    /// Adds an entry. `None`: the page is full. Only the first can fail.
     fn put(&mut self, entry: Output) -> Result<Option<Output>, Failure> {
         let bytes = entry.bytes();
         if !self.is_empty && (self.left == 0 || self.room.bytes() < bytes) {
@@ -230,7 +230,7 @@ impl Page {
         Ok(Some(entry))
     }
 
-    /// Puts as many there as have room.
+    /// Adds as many as fit.
     fn take(&mut self, entries: impl Iterator<Item = Output>) -> Result<Vec<Output>, Failure> {
         entries.map_while(|entry| self.put(entry).transpose()).collect()
     }
@@ -241,7 +241,7 @@ impl Page {
 struct Reader {
     group: Bytes,
     consumer: Bytes,
-    /// Whether what it takes is done with at once.
+    /// Whether entries are acknowledged on delivery.
     acknowledges: bool,
     count: usize,
 }
@@ -278,7 +278,7 @@ impl Reader {
         })
     }
 
-    /// Returns what the consumer took before and has not acknowledged, behind an id.
+    /// Returns the consumer's pending entries after an id.
     fn taken(
         &self,
         stream: &Stream,
@@ -299,7 +299,7 @@ impl Reader {
         Ok((entries, ids))
     }
 
-    /// Notes that the consumer was given these entries once more.
+    /// Records a redelivery of these entries to the consumer.
     fn give_again(&self, stream: &mut Stream, group: Group, ids: Vec<Id>, now: LogTime) {
         let consumer = stream.see(group, &self.consumer, now).number;
         for id in ids {
@@ -337,7 +337,7 @@ impl Reader {
 }
 
 impl Stream {
-    /// Notes that a group was given these entries.
+    /// Records the delivery of these entries to a group.
     fn advance(&mut self, name: &[u8], mut group: Group, ids: &[Id]) -> Group {
         for id in ids {
             group.read = match group.read {

@@ -33,7 +33,7 @@ pub const SETRANGE: Operation = Operation {
         let start = usize::try_from(offset).map_err(|_negative| "ERR offset is out of range")?;
         let end = start.checked_add(part.as_bytes().len()).ok_or(TOO_LONG)?;
         Ok(Box::new(move |edit| {
-            // Nothing to write is nothing to extend it for.
+            // An empty write does not extend the value.
             let len = if part.as_bytes().is_empty() { 0 } else { end };
             let mut bytes = extended(edit, &key, len)?;
             let total = i64::try_from(bytes.len()).expect("a value is bounded");

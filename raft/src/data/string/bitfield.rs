@@ -1,4 +1,4 @@
-//! `BITFIELD`: whole numbers of any width at any bit of a value.
+//! `BITFIELD`: integers of any width at any bit offset of a value.
 
 use super::{extended, replace};
 use crate::command::call::Output;
@@ -21,7 +21,7 @@ pub const BITFIELD: Operation = Operation {
             let len = writes.map(|step| step.field.end().div_ceil(8)).max();
             let mut bytes = extended(edit, &key, len.unwrap_or(0))?;
             let outputs = steps.iter().map(|step| step.take(&mut bytes)).collect();
-            // As in Redis, a number that was to be written has its place from then on.
+            // As in Redis, even a write that overflows extends the value.
             if len.is_some() && edit.string(&key)?.map(Plain::value_bytes) != Some(&bytes) {
                 replace(edit, &key, bytes)?;
             }
@@ -118,7 +118,7 @@ impl Field {
         let bits = str::from_utf8(width).ok().and_then(|width| width.parse().ok());
         let widest = if signed { 64 } else { 63 };
         let bits: u32 = bits.filter(|bits| (1..=widest).contains(bits)).ok_or(bad_type)?;
-        // Behind a # it counts numbers of this width.
+        // After a #, the offset is in units of this width.
         let (text, unit) = match &args.bytes()?[..] {
             [b'#', rest @ ..] => (rest, bits as usize),
             text => (text, 1),
@@ -134,7 +134,7 @@ impl Field {
         self.offset + self.bits as usize
     }
 
-    /// Returns its bits as the lowest of a number. What is not there counts as zeros.
+    /// Returns its bits, right-aligned. Bits past the end are zeros.
     fn read(self, value: &[u8]) -> u64 {
         (self.offset..self.end()).fold(0, |number, at| {
             let byte = value.get(at / 8).copied().unwrap_or(0);
@@ -168,13 +168,13 @@ impl Field {
 }
 
 impl Step {
-    /// Carries it out, and returns what it answers.
+    /// Executes it, and returns its reply.
     fn take(&self, value: &mut [u8]) -> Output {
         let field = self.field;
         let before = field.shown(field.read(value));
         let (wanted, answers_before) = match self.what {
             What::Get => return Output::Integer(before),
-            // Redis takes a negative one for a great one here.
+            // Redis reads a negative value as a large unsigned one here.
             What::Set(number) if !field.signed => (i128::from(number.cast_unsigned()), true),
             What::Set(number) => (i128::from(number), true),
             What::Add(by) => (i128::from(before) + i128::from(by), false),

@@ -1,4 +1,4 @@
-//! Values as rows of bits. The first bit is the highest of the first byte.
+//! Bitmaps. The first bit is the highest of the first byte.
 
 use std::ops::Range;
 
@@ -98,7 +98,7 @@ pub const BITPOS: Operation = Operation {
                 return Ok(Output::Integer(if wanted { -1 } else { 0 }));
             };
             let mut bits = bits(start, end.unwrap_or(-1), unit, value.len());
-            // Behind a value without an end are zeros.
+            // Without an end in the range, the value counts as padded with zeros.
             let behind = !wanted && end.is_none() && !bits.is_empty();
             let behind = behind.then_some(8 * value.len());
             let found = bits.find(|at| is_set(value, *at) == wanted);
@@ -160,7 +160,7 @@ fn bit(args: &mut Args<'_>, otherwise: &'static str) -> Result<bool, Failure> {
     }
 }
 
-/// Reads what a range counts, and returns how many bits that has.
+/// Parses the unit of a range, and returns its size in bits.
 fn unit(args: &mut Args<'_>) -> Result<usize, Failure> {
     match args.option().as_deref() {
         None | Some("BYTE") => Ok(8),

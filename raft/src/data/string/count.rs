@@ -17,7 +17,7 @@ pub const INCR: Operation = Operation {
     run: Run::Write(|args| Ok(add(args.key()?, 1))),
 };
 
-/// Takes one away.
+/// Subtracts one.
 pub const DECR: Operation = Operation {
     name: "DECR",
     words: "key",
@@ -26,7 +26,7 @@ pub const DECR: Operation = Operation {
     run: Run::Write(|args| Ok(add(args.key()?, -1))),
 };
 
-/// Adds so much.
+/// Adds an amount.
 pub const INCRBY: Operation = Operation {
     name: "INCRBY",
     words: "key increment",
@@ -35,7 +35,7 @@ pub const INCRBY: Operation = Operation {
     run: Run::Write(|args| Ok(add(args.key()?, args.integer()?))),
 };
 
-/// Takes so much away.
+/// Subtracts an amount.
 pub const DECRBY: Operation = Operation {
     name: "DECRBY",
     words: "key decrement",
@@ -47,7 +47,7 @@ pub const DECRBY: Operation = Operation {
     }),
 };
 
-/// Adds to a number with a fraction.
+/// Adds a float.
 pub const INCRBYFLOAT: Operation = Operation {
     name: "INCRBYFLOAT",
     words: "key increment",

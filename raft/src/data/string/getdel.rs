@@ -1,4 +1,4 @@
-//! `GETDEL`: a value is taken once.
+//! `GETDEL`: read and delete.
 
 use crate::command::call::Output;
 use crate::data::{Keys, Operation, Run};

@@ -1,4 +1,4 @@
-//! `GETEX`: a value is read and its life renewed, as a sliding session needs.
+//! `GETEX`: reads a value and renews its TTL, as a sliding session needs.
 
 use crate::command::call::Output;
 use crate::data::args::SYNTAX_ERROR;

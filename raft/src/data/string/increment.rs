@@ -1,4 +1,4 @@
-//! Counting: the number under a key, and a sum in its place.
+//! Counters: adding to the number under a key.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::data::keyspace::Edit;
 use crate::data::stored::{Plain, Stored};
 use crate::types::Value;
 
-/// Longest decimal text of a sum: that of the least one.
+/// Longest decimal text of a sum: that of the minimum.
 pub const SUM_BYTES_MAX: u64 = 20;
 
 /// Adds to a number, if the condition holds.
@@ -21,7 +21,7 @@ pub fn increment_if(edit: &mut Edit<'_>, asked: &Increment, condition: Condition
     }
 }
 
-/// Adds to a number, or says why it stays as it is.
+/// Adds to a number, or returns why it is unchanged.
 pub fn increment(edit: &mut Edit<'_>, asked: &Increment) -> Result<Counted, Uncounted> {
     let before = edit.get(&asked.key);
     let (created, kept) = (before.is_none(), before.and_then(Stored::deadline));

@@ -1,4 +1,4 @@
-//! `LCS`: what two values have in common, in order.
+//! `LCS`: the longest common subsequence of two values.
 
 use crate::command::call::Output;
 use crate::data::args::SYNTAX_ERROR;
@@ -50,7 +50,7 @@ pub const LCS: Operation = Operation {
     }),
 };
 
-/// Bytes that follow each other in both values.
+/// A contiguous match in both values.
 struct Stretch {
     a: usize,
     b: usize,
@@ -65,7 +65,7 @@ struct Common {
 
 impl Common {
     fn of(a: &[u8], b: &[u8]) -> Self {
-        // The length for each pair of beginnings.
+        // The length for each pair of prefixes.
         let width = b.len() + 1;
         let mut lengths = vec![0_u32; (a.len() + 1) * width];
         for i in 1..=a.len() {

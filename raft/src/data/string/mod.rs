@@ -1,4 +1,4 @@
-//! Values that are plain bytes.
+//! Strings: values that are plain bytes.
 
 pub mod append;
 pub mod bitfield;
@@ -19,7 +19,7 @@ use super::stored::Stored;
 use crate::limits;
 use crate::types::{Key, Value};
 
-/// What Redis says of a value that would be too long.
+/// Redis's error for a value that would be too long.
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// Stores another value under a key, which keeps its deadline.
@@ -30,8 +30,7 @@ fn replace(edit: &mut Edit<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure
     Ok(())
 }
 
-/// Returns a copy of a value that has `len` bytes at least: what is not there counts as empty, and what is
-/// added as zeros.
+/// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
 fn extended(edit: &Edit<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
     if limits::VALUE_BYTES_MAX < len {
         return Err(TOO_LONG.into());
@@ -43,8 +42,7 @@ fn extended(edit: &Edit<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> 
     Ok(bytes)
 }
 
-/// Returns the part of `len` places that a client names by its ends, both included; negative ones count
-/// from behind.
+/// Resolves a client's inclusive range within `len`; negative indexes count from the end.
 fn range(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from_front = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };

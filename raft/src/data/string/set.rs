@@ -16,7 +16,7 @@ pub const SET: Operation = Operation {
     run: Run::Write(set),
 };
 
-/// Stores a value where there is none.
+/// Stores a value unless the key exists.
 pub const SETNX: Operation = Operation {
     name: "SETNX",
     words: "key value",
@@ -107,7 +107,7 @@ pub const MSETNX: Operation = Operation {
 
 #[derive(Debug, Default)]
 struct Options {
-    /// Whether the key must be there.
+    /// Whether the key must exist.
     exists: Option<bool>,
     returns: bool,
     keeps_ttl: bool,

@@ -1,4 +1,4 @@
-//! What operations do is said by the scripts in `state/scripts`; here is what holds for all of them.
+//! Properties of all operations. The scripts in `state/scripts` test what each one does.
 
 mod sequence;
 mod sorted;
@@ -6,7 +6,7 @@ mod tree;
 
 use super::{OPERATIONS, Operation};
 
-/// Numbers are in logs. New operations come last.
+/// Logs store these numbers. New operations come last.
 const NUMBERS: &str = "1 DELPREFIX, 2 EXPIRE, 3 PEXPIRE, 4 EXPIREAT, 5 PEXPIREAT, 6 PERSIST, 7 TTL, 8 PTTL, \
      9 EXPIRETIME, 10 PEXPIRETIME, 11 GETDEL, 12 GETEX, 13 GET, 14 STRLEN, 15 GETRANGE, \
      16 SUBSTR, 17 MGET, 18 SET, 19 SETNX, 20 SETEX, 21 PSETEX, 22 GETSET, 23 MSET, \
@@ -50,7 +50,7 @@ fn operations_keep_their_numbers() {
     assert_eq!(numbered.collect::<Vec<_>>().join(", "), NUMBERS);
 }
 
-/// What users read of operations comes from their declarations.
+/// The manual is generated from the operations' declarations.
 #[test]
 fn the_manual_lists_all_operations() {
     let internal = ["DBSIZE", "DELPREFIX", "RANDOMKEY"];

@@ -60,7 +60,7 @@ fn few_names_are_in_order() {
     assert_eq!(map.scan(0, 1, 1 << 20).0.len(), FEW, "and at once");
 }
 
-/// Entries in logs and cursors of clients go by this order.
+/// Log entries and client cursors depend on this order.
 #[test]
 fn names_keep_their_places_for_ever() {
     let mut map = Map::default();
@@ -71,7 +71,7 @@ fn names_keep_their_places_for_ever() {
     assert_eq!(names.concat().escape_ascii().to_string(), "dbca");
 }
 
-/// What is there throughout comes exactly once.
+/// An item that exists throughout is returned exactly once.
 #[test]
 fn a_scan_misses_nothing_and_repeats_nothing() {
     let mut random = random();

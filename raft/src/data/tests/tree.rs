@@ -14,7 +14,7 @@ use crate::types::{LogTime, Revision};
 
 fn stored(number: u64, revision: u64) -> Stored {
     let deadline = Some(LogTime(number % 7));
-    // Half of them differ only behind what branches compare first.
+    // Half of them differ only after the prefix that branches compare first.
     let prefix = if number.is_multiple_of(2) { "k" } else { "a long, common prefix" };
     Stored::new(&key(&format!("{prefix}{number}")), &value("v"), Revision(revision), deadline)
 }
@@ -71,7 +71,7 @@ fn check_tree<O: Order>(tree: &Tree<O>, expected: &BTreeMap<Vec<u8>, Stored>) {
     for skipped in (0..=expected.len()).step_by(331) {
         assert!(tree.iter_behind(skipped).take(9).eq(expected.values().skip(skipped).take(9)));
     }
-    // From what is there, from right behind it, and from the ends.
+    // Start at existing keys, just after them, and at both ends.
     let some = expected.keys().step_by(97).flat_map(|it| [it.clone(), [&it[..], &[0]].concat()]);
     let lowest = expected.keys().next().map(|it| it[..8.min(it.len())].to_vec());
     for place in some.chain(lowest).chain([vec![0xff; 20]]) {
@@ -90,7 +90,7 @@ fn churn<O: Order + Clone>(seed: u64) {
         let (clone, before) = (tree.clone(), expected.clone());
         for step in 0..5_000 {
             let number = match round {
-                // In order, as from a snapshot; then in none.
+                // In order, as from a snapshot; then at random.
                 0 => step,
                 _ => random.random_range(0..numbers),
             };

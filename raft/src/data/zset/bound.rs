@@ -1,4 +1,4 @@
-//! The ends of ranges of sorted sets: of scores, and of members.
+//! Range bounds of sorted sets, by score and by member.
 
 use std::ops::Range;
 
@@ -6,12 +6,12 @@ use super::SortedSet;
 use crate::data::Failure;
 use crate::data::number::float;
 
-/// An end of a range.
+/// A range bound.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bound<T> {
     /// Where it is.
     at: T,
-    /// Whether what lies there belongs to the range.
+    /// Whether it is inclusive.
     is_included: bool,
 }
 
@@ -25,18 +25,18 @@ pub fn score(text: &[u8]) -> Result<Bound<f64>, Failure> {
     Ok(Bound { at, is_included })
 }
 
-/// An end of a range of members.
+/// A lexicographic bound.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Name {
     /// Before all.
     First,
-    /// Behind all.
+    /// After all.
     Last,
     /// At a member.
     At(Bound<Vec<u8>>),
 }
 
-/// Reads a member behind a `[` or a `(`, or `-`, or `+`.
+/// Reads a member after a `[` or a `(`, or `-`, or `+`.
 pub fn name(text: &[u8]) -> Result<Name, Failure> {
     let at = |rest: &[u8], is_included| Name::At(Bound { at: rest.to_vec(), is_included });
     match text {

@@ -1,4 +1,4 @@
-//! What several sorted sets have together, in common, or not. A set counts as one whose scores are 1.
+//! Union, intersection and difference of sorted sets. A plain set counts as having scores of 1.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::data::stored::{Stored, Typed};
 use crate::data::{Failure, Keys, Operation, Read, Run, WRONG_TYPE, Write};
 use crate::types::Key;
 
-/// Members of any.
+/// The union.
 pub const ZUNION: Operation = Operation {
     name: "ZUNION",
     words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
@@ -24,7 +24,7 @@ pub const ZUNION: Operation = Operation {
     run: Run::Read(|args| read(args, How::Any)),
 };
 
-/// Members of all.
+/// The intersection.
 pub const ZINTER: Operation = Operation {
     name: "ZINTER",
     words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
@@ -33,7 +33,7 @@ pub const ZINTER: Operation = Operation {
     run: Run::Read(|args| read(args, How::All)),
 };
 
-/// Members of the first alone.
+/// The difference.
 pub const ZDIFF: Operation = Operation {
     name: "ZDIFF",
     words: "numkeys key [key ...] [WITHSCORES]",
@@ -42,7 +42,7 @@ pub const ZDIFF: Operation = Operation {
     run: Run::Read(|args| read(args, How::First)),
 };
 
-/// Stores the members of any.
+/// Stores the union.
 pub const ZUNIONSTORE: Operation = Operation {
     name: "ZUNIONSTORE",
     words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
@@ -51,7 +51,7 @@ pub const ZUNIONSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, How::Any)),
 };
 
-/// Stores the members of all.
+/// Stores the intersection.
 pub const ZINTERSTORE: Operation = Operation {
     name: "ZINTERSTORE",
     words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
@@ -60,7 +60,7 @@ pub const ZINTERSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, How::All)),
 };
 
-/// Stores the members of the first alone.
+/// Stores the difference.
 pub const ZDIFFSTORE: Operation = Operation {
     name: "ZDIFFSTORE",
     words: "destination numkeys key [key ...]",
@@ -69,7 +69,7 @@ pub const ZDIFFSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, How::First)),
 };
 
-/// Counts the members of all.
+/// Counts the intersection.
 pub const ZINTERCARD: Operation = Operation {
     name: "ZINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
@@ -93,13 +93,13 @@ enum How {
     First,
 }
 
-/// What is asked for.
+/// The parsed arguments.
 #[derive(Debug)]
 struct Asked {
     how: How,
-    /// Each with what its scores are multiplied by.
+    /// Each with its weight.
     keys: Vec<(Key, f64)>,
-    /// What becomes of two scores.
+    /// How two scores are aggregated.
     combine: fn(f64, f64) -> f64,
     with_scores: bool,
 }
@@ -188,7 +188,7 @@ impl Asked {
     }
 }
 
-/// One of several sets, with what its scores are multiplied by. One that is not there is empty.
+/// An input set with its weight. A missing one is empty.
 struct Source<'a> {
     members: Option<&'a Map>,
     has_scores: bool,
@@ -226,7 +226,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// What is no number, such as the sum of opposite infinities, counts as 0.
+/// NaN, such as the sum of opposite infinities, counts as 0.
 fn number(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }

@@ -1,4 +1,4 @@
-//! Places on earth: members of sorted sets whose score is a geohash.
+//! Geospatial indexes: members of sorted sets whose score is a geohash.
 //!
 //! ```text
 //!   longitude  x25 x24 ... x0   where it is between -180 and 180
@@ -6,8 +6,8 @@
 //!   score      x25 y25 x24 y24 ... x0 y0
 //! ```
 //!
-//! So places that are near each other mostly have scores that are, and a rectangle is a few ranges of scores. All in these
-//! is then measured.
+//! So nearby places mostly have nearby scores, and a rectangle is a few score ranges. Every member in those is then
+//! checked by distance.
 //!
 //! Places are stored by arithmetic that is the same on every machine. Distances are not, and replicas must agree (D4): so
 //! only the leader searches for what is to be stored.
@@ -121,7 +121,7 @@ pub const GEOSEARCHSTORE: Operation = Operation {
     words: "destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
     summary: "Stores what GEOSEARCH returns, or how far each place is, and returns how many there are.",
     keys: Keys::TWO,
-    // What a sine is to the last bit is for each machine to say.
+    // The last bit of a sine differs between machines.
     run: Run::Ahead(|args| {
         if args.left() < 7 {
             return Err(args.wrong_number());
@@ -156,7 +156,7 @@ pub const GEORADIUS: Operation = radius(
     around_point,
 );
 
-/// The same, by the name that promises not to write.
+/// Its read-only variant.
 pub const GEORADIUS_RO: Operation =
     radius("GEORADIUS_RO", GEORADIUS.words, "Does what GEORADIUS does.", around_point);
 
@@ -168,7 +168,7 @@ pub const GEORADIUSBYMEMBER: Operation = radius(
     around_member,
 );
 
-/// The same, by the name that promises not to write.
+/// Its read-only variant.
 pub const GEORADIUSBYMEMBER_RO: Operation = radius(
     "GEORADIUSBYMEMBER_RO",
     GEORADIUSBYMEMBER.words,
@@ -204,9 +204,9 @@ const LONGITUDES: Range<f64> = -180.0..180.0;
 const LATITUDES: Range<f64> = -85.051_128_78..85.051_128_78;
 /// The earth's radius, in metres.
 const RADIUS: f64 = 6_372_797.560_856;
-/// Most cells on a side of the rectangle that is searched: fewer are larger, and have more in them that is too far.
+/// Most cells per side of the search rectangle: fewer, larger cells hold more places that are too far.
 const CELLS_MAX: u64 = 4;
-/// Words of places that are stored by one call.
+/// Most arguments of one call that stores places.
 const STORED_AT_ONCE: usize = 4_096;
 const INSTEAD: &str = "search a smaller area, or ask for fewer by COUNT";
 
@@ -251,7 +251,7 @@ impl Place {
         spread(part(self.latitude, latitudes)) | spread(part(self.longitude, LONGITUDES)) << 1
     }
 
-    /// Returns what others call this cell: they go up to the poles.
+    /// Returns the standard geohash of this cell, whose latitudes extend to the poles.
     fn geohash(self) -> String {
         let (bits, letters) = (self.bits(-90.0..90.0), b"0123456789bcdefghjkmnpqrstuvwxyz");
         // 52 bits are ten letters and a part of another, which is always the first.
@@ -270,7 +270,7 @@ impl Place {
         Output::List(vec![shown(self.longitude), shown(self.latitude)])
     }
 
-    /// Returns how many metres lie between.
+    /// Returns the distance in metres.
     fn distance(self, other: Self) -> f64 {
         let half = |one: f64, other: f64| ((other.to_radians() - one.to_radians()) / 2.0).sin();
         let (u, v) = (half(self.latitude, other.latitude), half(self.longitude, other.longitude));
@@ -279,7 +279,7 @@ impl Place {
     }
 }
 
-/// Returns a number without its fraction; what is out of bounds is at its end.
+/// Truncates to an integer, saturating at the bounds.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -299,12 +299,12 @@ fn squeezed(bits: u64) -> u64 {
     (0..32).map(|at| (bits >> (2 * at) & 1) << at).sum()
 }
 
-/// Returns a distance for an answer.
+/// Formats a distance for a reply.
 fn shown(distance: f64) -> Output {
     Output::Bytes(format!("{distance:.4}").into())
 }
 
-/// Takes a unit, and returns its metres.
+/// Parses a unit, and returns its length in metres.
 fn unit(args: &mut Args<'_>) -> Result<f64, Failure> {
     match args.option().as_deref() {
         Some("M") => Ok(1.0),
@@ -316,7 +316,7 @@ fn unit(args: &mut Args<'_>) -> Result<f64, Failure> {
     }
 }
 
-/// Answers something for each member that is named, and nil for those that are not there.
+/// Replies for each named member, with nil for missing ones.
 fn each(args: &mut Args<'_>, answer: fn(f64) -> Output) -> Result<Read, Failure> {
     let key = args.key()?;
     let members = if args.left() == 0 { Vec::new() } else { args.values()? };
@@ -380,7 +380,7 @@ impl Area {
         is_within.then_some(distance)
     }
 
-    /// Returns the scores that places in the area have, as ranges that do not meet. There may be others in them.
+    /// Returns disjoint score ranges that cover the area. They may include places outside it.
     fn scores(self, centre: Place) -> Vec<Range<u64>> {
         let (across, along) = match self {
             Self::Circle { radius } => (radius, radius),
@@ -405,14 +405,14 @@ impl Area {
         let count = |(first, last): (f64, f64)| whole(last - first) + 1;
         let fits = |bits: &u32| count(columns(*bits)).max(count(rows(*bits))) <= CELLS_MAX;
         let Some(bits) = (2..=BITS).rev().find(fits) else {
-            // The edge has bits of its own.
+            // The edge of the map needs extra bits.
             return std::iter::once(0..1 << (2 * BITS + 2)).collect();
         };
         let (side, size) = (f64::from(1_u32 << bits), 1 << (2 * (BITS - bits)));
         let ((west, _), (low, high)) = (columns(bits), rows(bits));
         let mut ranges = Vec::new();
         for column in 0..count(columns(bits)) {
-            // East of the last one the first begins again.
+            // Columns wrap around at the antimeridian.
             let column = whole((west + column as f64).rem_euclid(side));
             for row in whole(low)..=whole(high).min(whole(side) - 1) {
                 let start = (spread(row) | spread(column) << 1) * size;
@@ -427,23 +427,23 @@ impl Area {
     }
 }
 
-/// What is asked for.
+/// The parsed arguments.
 #[derive(Debug)]
 struct Search {
     centre: Centre,
     area: Area,
-    /// The metres of the unit that distances are told in.
+    /// The unit of reported distances, in metres.
     unit: f64,
     descending: Option<bool>,
     count: Option<usize>,
     /// Whether any will do, not the nearest.
     any: bool,
     with: With,
-    /// Whether what is stored is how far the places are.
+    /// Whether distances are stored instead of positions.
     stores_distance: bool,
 }
 
-/// What is told of each place besides its name.
+/// What is returned for each place besides its name.
 #[derive(Clone, Copy, Debug, Default)]
 struct With {
     distance: bool,
@@ -452,7 +452,7 @@ struct With {
 }
 
 impl Search {
-    /// Takes what is left of the words. The older commands begin with the centre and the circle.
+    /// Parses the remaining arguments. The older commands begin with the centre and the circle.
     fn parse(
         args: &mut Args<'_>,
         mut centre: Option<Centre>,
@@ -522,7 +522,7 @@ impl Search {
                 .ok_or("ERR could not decode requested zset member")?,
         };
         let mut found = self.find(set, centre, view)?;
-        // The nearest are those that are meant where only some are asked for.
+        // With a count, the nearest places are meant.
         let descending = self.descending.or(self.count.filter(|_| !self.any).map(|_| false));
         if let Some(descending) = descending {
             found.sort_by(|(one, _), (other, _)| one.total_cmp(other));
@@ -590,7 +590,7 @@ mod tests {
         assert_eq!(shown(palermo.distance(catania)), Output::Bytes("166274.1516".into()));
     }
 
-    /// Also around the poles, and where east meets west.
+    /// Also around the poles and the antimeridian.
     #[test]
     fn what_is_in_an_area_has_a_score_that_is_searched() {
         let mut chance = Chance::new(7);

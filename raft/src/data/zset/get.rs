@@ -53,7 +53,7 @@ pub const ZCARD: Operation = Operation {
     }),
 };
 
-/// Returns the place of a member.
+/// Returns the rank of a member.
 pub const ZRANK: Operation = Operation {
     name: "ZRANK",
     words: "key member",
@@ -62,7 +62,7 @@ pub const ZRANK: Operation = Operation {
     run: Run::Read(|args| rank(args, |_set, rank| rank)),
 };
 
-/// Returns the place of a member from behind.
+/// Returns the reverse rank of a member.
 pub const ZREVRANK: Operation = Operation {
     name: "ZREVRANK",
     words: "key member",
@@ -71,7 +71,7 @@ pub const ZREVRANK: Operation = Operation {
     run: Run::Read(|args| rank(args, |set, rank| set.len() - 1 - rank)),
 };
 
-/// Returns members that are drawn.
+/// Returns random members.
 pub const ZRANDMEMBER: Operation = Operation {
     name: "ZRANDMEMBER",
     words: "key [count [WITHSCORES]]",
@@ -80,7 +80,7 @@ pub const ZRANDMEMBER: Operation = Operation {
     run: Run::Read(|args| scan::random(args, "WITHSCORES", SortedSet::names, score)),
 };
 
-/// Reads in parts.
+/// Iterates with a cursor.
 pub const ZSCAN: Operation = Operation {
     name: "ZSCAN",
     words: scan::WORDS,

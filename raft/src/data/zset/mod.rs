@@ -1,7 +1,7 @@
 //! Sorted sets: members, each with a score, in the order of their scores and then of their bytes.
 //!
-//! They are kept twice: by member, which says the score, and by score. Each step is one lookup in one of the two,
-//! and the place of a member in the order is counted on the way to it.
+//! They are indexed twice: by member, which gives the score, and by score. Each step is one lookup in one of the two,
+//! and a member's rank is counted during the descent.
 //!
 //! ```text
 //!   score, as 8 bytes that ascend with it | member
@@ -49,33 +49,33 @@ const SCORE_BYTES: usize = 8;
 /// The sign of a floating-point number.
 const SIGN: u64 = 1 << 63;
 
-/// What the commands that read sorted sets say of answers that are too large.
+/// The hint in errors for sorted-set replies that are too large.
 const INSTEAD: &str = "ask for fewer members at once";
 
 impl<'a> Scored<'a> {
-    /// Returns the member for an answer.
+    /// Returns the member as a reply.
     fn name(self) -> Output {
         Output::Bytes(self.member.to_bytes())
     }
 
-    /// Returns the score for an answer.
+    /// Returns the score as a reply.
     fn number(self) -> Output {
         number(self.score)
     }
 
-    /// Takes an entry apart.
+    /// Decodes an entry.
     pub fn of(entry: Item<'a>) -> Self {
         let score = score_of(entry.bytes());
         Self { member: entry.part(SCORE_BYTES..entry.len()), score }
     }
 }
 
-/// Returns a score for an answer.
+/// Returns a score as a reply.
 fn number(score: f64) -> Output {
     Output::Number(shown(score))
 }
 
-/// Returns members for an answer, with their scores or without.
+/// Returns members as a reply, with or without scores.
 fn list<'a>(
     members: impl Iterator<Item = Scored<'a>>,
     with_scores: bool,
@@ -118,7 +118,7 @@ impl SortedSet {
         &self.ranked
     }
 
-    /// Whether it has changed since this was last asked.
+    /// Returns and clears the changed flag.
     pub fn take_changed(&mut self) -> bool {
         self.scores.take_changed()
     }
@@ -128,7 +128,7 @@ impl SortedSet {
         self.scores.get(member).map(|score| score_of(score.bytes()))
     }
 
-    /// Gives a member a score, which is a number. Returns the one before, if it is no new member.
+    /// Sets a member's score, which must not be NaN. Returns the previous score, if any.
     pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let before = self.score(member);
         let new = entry(score, member);
@@ -176,7 +176,7 @@ impl SortedSet {
         self.ranked.find(&place.to_be_bytes()).0
     }
 
-    /// Returns how many members have a lower score, or the same one and less bytes.
+    /// Returns how many members have a lower score, or the same one and sort first.
     pub fn below(&self, score: f64, member: &[u8]) -> usize {
         self.ranked.find(&entry(score, member)).0
     }
@@ -187,7 +187,7 @@ impl SortedSet {
     }
 }
 
-/// Returns the place of a member in the order.
+/// Returns a member's entry in the index by score.
 fn entry(score: f64, member: &[u8]) -> Vec<u8> {
     let mut entry = Vec::with_capacity(SCORE_BYTES + member.len());
     entry.put_u64(ordered(score));
@@ -195,15 +195,15 @@ fn entry(score: f64, member: &[u8]) -> Vec<u8> {
     entry
 }
 
-/// Returns a score as a number that ascends with it. Not the greatest of all is the greatest score.
+/// Maps a score to an integer of the same order. No score maps to the maximum integer.
 fn ordered(score: f64) -> u64 {
     assert!(!score.is_nan(), "a score is a number");
-    // There is one zero.
+    // Normalizes negative zero.
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
 
-/// Reads what a score is kept as.
+/// Decodes a stored score.
 pub fn score_of(entry: &[u8]) -> f64 {
     let bits = u64::from_be_bytes(*entry.first_chunk().expect("it was made with its score"));
     f64::from_bits(if bits & SIGN == 0 { !bits } else { bits & !SIGN })

@@ -36,7 +36,7 @@ pub const ZMPOP: Operation = Operation {
     run: Run::Write(pop_several),
 };
 
-/// Takes the one with the lowest score, and waits for one.
+/// Pops the lowest score, blocking while there is none.
 pub const BZPOPMIN: Operation = Operation {
     name: "BZPOPMIN",
     words: "key [key ...] timeout",
@@ -45,7 +45,7 @@ pub const BZPOPMIN: Operation = Operation {
     run: Run::Write(|args| pop_one(args, End::Min)),
 };
 
-/// Takes the one with the highest score, and waits for one.
+/// Pops the highest score, blocking while there is none.
 pub const BZPOPMAX: Operation = Operation {
     name: "BZPOPMAX",
     words: "key [key ...] timeout",
@@ -54,7 +54,7 @@ pub const BZPOPMAX: Operation = Operation {
     run: Run::Write(|args| pop_one(args, End::Max)),
 };
 
-/// Takes members, and waits for some.
+/// Pops members, blocking while there are none.
 pub const BZMPOP: Operation = Operation {
     name: "BZMPOP",
     words: "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
@@ -83,7 +83,7 @@ fn pop(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
         }
         let taken = take(edit, &key, end, count.unwrap_or(1))?;
         Ok(match count {
-            // One is no list of pairs, in either version of the protocol.
+            // Without a count the reply is flat, in both protocol versions.
             None => Output::List(taken.into_iter().flat_map(<[Output; 2]>::from).collect()),
             Some(_) => Output::Pairs(taken),
         })
@@ -117,7 +117,7 @@ fn pop_one(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
     }))
 }
 
-/// Takes up to so many members from an end of a sorted set that is there: the outermost comes first.
+/// Pops up to this many members from an end of an existing sorted set, outermost first.
 fn take(
     edit: &mut Edit<'_>,
     key: &Key,

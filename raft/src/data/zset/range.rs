@@ -46,7 +46,7 @@ pub const ZRANGESTORE: Operation = Operation {
     }),
 };
 
-/// Returns a range of ranks from behind.
+/// Returns a range of ranks in reverse.
 pub const ZREVRANGE: Operation = Operation {
     name: "ZREVRANGE",
     words: "key start stop [WITHSCORES]",
@@ -64,7 +64,7 @@ pub const ZRANGEBYSCORE: Operation = Operation {
     run: Run::Read(|args| read(args, Form::Scores { reversed: false })),
 };
 
-/// Returns a range of scores from behind.
+/// Returns a range of scores in reverse.
 pub const ZREVRANGEBYSCORE: Operation = Operation {
     name: "ZREVRANGEBYSCORE",
     words: "key max min [WITHSCORES] [LIMIT offset count]",
@@ -82,7 +82,7 @@ pub const ZRANGEBYLEX: Operation = Operation {
     run: Run::Read(|args| read(args, Form::Names { reversed: false })),
 };
 
-/// Returns a range of names from behind.
+/// Returns a range of names in reverse.
 pub const ZREVRANGEBYLEX: Operation = Operation {
     name: "ZREVRANGEBYLEX",
     words: "key max min [LIMIT offset count]",
@@ -141,7 +141,7 @@ pub const ZREMRANGEBYLEX: Operation = Operation {
 enum Form {
     /// By ranks, unless its options say otherwise.
     Any,
-    /// By ranks from behind.
+    /// By ranks in reverse.
     Ranks,
     Scores {
         reversed: bool,
@@ -151,7 +151,7 @@ enum Form {
     },
 }
 
-/// The ends of a range, the lower one first but for ranks.
+/// The bounds of a range, lower first except for ranks.
 #[derive(Debug)]
 enum Ends {
     Ranks(i64, i64),
@@ -164,7 +164,7 @@ enum Ends {
 struct Asked {
     ends: Ends,
     reversed: bool,
-    /// How many are passed over, and how many come then.
+    /// Offset and count.
     limit: Option<(i64, i64)>,
     with_scores: bool,
 }
@@ -225,7 +225,7 @@ impl Asked {
             Ends::Names(min, max) => set.within_names(min, max),
         };
         let Some((passed_over, count)) = self.limit else { return start..end };
-        // Negative ones are all.
+        // Negative means unlimited.
         let all = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         let passed_over = all(passed_over).min(end - start);
         let count = all(count).min(end - start - passed_over);

@@ -1,12 +1,12 @@
-//! `DUMP` and `RESTORE`: a key as bytes that Redis reads, and the other way round.
+//! `DUMP` and `RESTORE`: serializing keys in Redis's format.
 //!
 //! ```text
 //!   type u8 | what it holds | version u16 | crc64 of all before it            little-endian
 //!
 //!   0 string   1 list: length | string ...   2 set: the same   4 hash: length | (field | value) ...
 //!   5 zset: length | (member | score f64) ...                  others: see [`packed`] and [`stream`]
-//!   24 hash with fields that end: when the first does u64 | length | (end | field | value) ...
-//!      end: 0 it lasts, 1 it is the first, 2 it is 1 ms later ...
+//!   24 hash with field TTLs: earliest deadline u64 | length | (end | field | value) ...
+//!      end: 0 no TTL, 1 the earliest deadline, 2 is 1 ms later ...
 //!
 //!   string   length | bytes, or 0b11 and how it is packed: 0 i8, 1 i16, 2 i32, 3 LZF
 //!   length   00 6 bits | 01 14 bits | 0x80 u32 | 0x81 u64                     big-endian
@@ -50,7 +50,7 @@ const SORTED_SET: u8 = 5;
 /// A Bloom filter, as a list of its records. Redis has no such type, and refuses it.
 const BLOOM: u8 = 200;
 const HASH_WITH_ENDS: u8 = 24;
-/// The first version that has those.
+/// The first version with field TTLs.
 const VERSION_OF_ENDS: u16 = 12;
 
 /// Returns a key as bytes.
@@ -63,7 +63,7 @@ pub const DUMP: Operation = Operation {
         let key = args.key()?;
         Ok(Box::new(move |view| {
             let Some(stored) = view.get(&key) else { return Ok(Output::Nil) };
-            // What is dumped takes no more than what is stored.
+            // A dump is no larger than the stored value.
             let bytes = usize::try_from(counted_bytes(stored)).unwrap_or(usize::MAX);
             view.room()
                 .claim(bytes, "read it in parts with LRANGE, HSCAN, SSCAN, ZSCAN or XRANGE")?;
@@ -87,7 +87,7 @@ pub const RESTORE: Operation = Operation {
             match option.as_str() {
                 "REPLACE" => replace = true,
                 "ABSTTL" => absolute = true,
-                // Of use to an eviction that goes by them.
+                // Hints for eviction; ignored here.
                 "IDLETIME" | "FREQ" => drop(args.integer()?),
                 _ => return Err(SYNTAX_ERROR.into()),
             }
@@ -132,7 +132,7 @@ fn dumped(stored: &Stored) -> Vec<u8> {
                 Collection::Stream(_) => stream::SECOND,
                 Collection::Bloom(_) => BLOOM,
             });
-            // Of what a stream has, there are several numbers.
+            // Streams have several counts instead.
             if !matches!(collection, Collection::Stream(_)) {
                 put_length(&mut out, collection.len() as u64);
             }
@@ -217,7 +217,7 @@ fn restored(serialized: &[u8]) -> Result<Content, Failure> {
     if payload.is_empty() { Ok(content) } else { Err(BAD_FORMAT.into()) }
 }
 
-/// Takes a collection off the front of `input`. It has an item at least, and none twice.
+/// Parses a collection from the front of `input`. It has at least one item, and no duplicates.
 fn collection(kind: u8, input: &mut &[u8]) -> Option<Collection> {
     let collection = match kind {
         LIST | SET | HASH => {
@@ -253,7 +253,7 @@ fn collection(kind: u8, input: &mut &[u8]) -> Option<Collection> {
             }
             hash.into()
         }
-        // It is there without an entry, too.
+        // A stream exists even without entries.
         stream::FIRST | stream::SECOND | stream::THIRD => return stream::stream(kind, input),
         _ => packed::collection(kind, input)?,
     };
@@ -278,7 +278,7 @@ fn hash(strings: &[Vec<u8>]) -> Option<Collection> {
     (rest.is_empty() && pairs.iter().all(is_new)).then(|| hash.into())
 }
 
-/// Adds a field that is not there yet, and ends at a time; 0: it lasts.
+/// Adds a new field with a deadline; 0 for none.
 fn add(hash: &mut Hash, field: &[u8], value: &[u8], end: u64) -> Option<()> {
     let end = (end != 0).then_some(LogTime(end));
     (end.is_none_or(|end| end <= END_MAX) && hash.add(field, value, end)).then_some(())
@@ -294,7 +294,7 @@ fn sorted_set(strings: &[Vec<u8>]) -> Option<Collection> {
     (rest.is_empty() && pairs.iter().all(is_new)).then(|| set.into())
 }
 
-/// Takes a string off the front of `input`.
+/// Parses a string from the front of `input`.
 fn string(input: &mut &[u8]) -> Option<Vec<u8>> {
     let number = |number: i64| Some(number.to_string().into_bytes());
     match input.first()? {
@@ -339,7 +339,7 @@ fn length(input: &mut &[u8]) -> Option<usize> {
     usize::try_from(len).ok()
 }
 
-/// Unpacks LZF: bytes as they are, and pieces of what was unpacked before.
+/// Decompresses LZF: literal runs and back-references.
 fn unpacked(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     if limits::VALUE_BYTES_MAX < len {
         return None;
@@ -357,7 +357,7 @@ fn unpacked(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
             }
             let back = usize::from(control & 0x1f) << 8 | usize::from(input.try_get_u8().ok()?);
             let from = out.len().checked_sub(back + 1)?;
-            // It may reach into what it makes itself.
+            // A back-reference may overlap its own output.
             (from..from + count).for_each(|at| out.push(out[at]));
         }
         if len < out.len() {

@@ -1,4 +1,4 @@
-//! Small collections as Redis packs them: in the order in which its releases came to it.
+//! Redis's compact encodings of small collections, across its releases.
 //!
 //! ```text
 //!   listpack  bytes u32 | items u16 | (item | how long it was) ... | 0xff                 little-endian
@@ -23,7 +23,7 @@ const HASH_LISTPACK: u8 = 16;
 const SORTED_SET_LISTPACK: u8 = 17;
 const LIST_OF_LISTPACKS: u8 = 18;
 const SET_LISTPACK: u8 = 20;
-/// Behind when the first field ends: fields, values and ends by turns, with 0 for one that lasts.
+/// After the earliest deadline: triples of field, value and deadline, with 0 for no TTL.
 const HASH_LISTPACK_WITH_ENDS: u8 = 25;
 
 /// In a list of listpacks: an item that is packed with no others.
@@ -31,7 +31,7 @@ const PLAIN: usize = 1;
 /// The last byte of a listpack, and of a ziplist.
 pub(super) const END: u8 = 0xff;
 
-/// Takes a collection of one of these kinds off the front of `input`.
+/// Parses a collection of one of these kinds from the front of `input`.
 pub(super) fn collection(kind: u8, input: &mut &[u8]) -> Option<Collection> {
     match kind {
         LIST_ZIPLIST => Some(list(&ziplist(&string(input)?)?)),
@@ -88,7 +88,7 @@ pub(super) fn listpack(input: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(items)
 }
 
-/// Returns how many bytes say behind an item how long it was, for those who walk from behind: seven bits in each.
+/// Returns the size of the length that follows an item for backward traversal: seven bits per byte.
 pub(super) fn len_bytes(len: usize) -> usize {
     match len {
         ..=127 => 1,
@@ -156,7 +156,7 @@ fn packed(input: &[u8], head: usize) -> Option<&[u8]> {
     (len == input.len() && *last == END).then(|| rest.get(head..))?
 }
 
-/// Takes a whole number of so many bytes.
+/// Parses an integer of this many bytes.
 fn number(input: &mut &[u8], bytes: usize) -> Option<Vec<u8>> {
     let number = (bytes <= input.len()).then(|| input.get_int_le(bytes))?;
     Some(number.to_string().into_bytes())

@@ -1,4 +1,4 @@
-//! Streams as Redis dumps them: pieces of entries, and then the groups.
+//! Redis's dump format for streams: pieces (listpacks) of entries, then the groups.
 //!
 //! ```text
 //!   pieces | (first id as a string | piece) ... | entries | last id | first id | greatest deleted id | entries added
@@ -9,8 +9,8 @@
 //!   entry               1 deleted, 2 fields as above | time | number | fields | (field | value) ... | items before this
 //! ```
 //!
-//! Times and numbers of entries are counted from the first id of their piece. What Redis 5 and 6 wrote has nothing
-//! behind the last id and the entries read; `active` came with 7.2.
+//! Entry ids are relative to the first id of their piece. Dumps of Redis 5 and 6 lack the counts after the last id, and
+//! the entries read; `active` came with 7.2.
 
 use std::ops::Range;
 
@@ -35,7 +35,7 @@ const HAS_SAME_FIELDS: u64 = 2;
 /// Most entries of a piece.
 const PIECE: usize = 100;
 
-/// Takes a stream off the front of `input`.
+/// Parses a stream from the front of `input`.
 pub(super) fn stream(kind: u8, input: &mut &[u8]) -> Option<Collection> {
     let mut stream = Stream::default();
     for _ in 0..length(input)? {
@@ -65,7 +65,7 @@ fn id(input: &mut &[u8]) -> Option<Id> {
     Some(Id::new(number(input)?, number(input)?))
 }
 
-/// Takes an id that is no string.
+/// Parses a raw id, without a string header.
 fn raw_id(input: &mut &[u8]) -> Option<Id> {
     let (id, rest) = input.split_at_checked(ID_BYTES)?;
     *input = rest;
@@ -76,7 +76,7 @@ fn is_name(name: &[u8]) -> bool {
     name.len() <= limits::KEY_BYTES_MAX
 }
 
-/// Takes the entries of a piece.
+/// Parses the entries of a piece.
 fn take_piece(stream: &mut Stream, first: Id, items: &[Vec<u8>]) -> Option<()> {
     let mut items = items.iter();
     let mut next = || items.next().map(Vec::as_slice);
@@ -187,7 +187,7 @@ fn put_id(out: &mut Vec<u8>, id: Id) {
 
 fn put_piece(out: &mut Vec<u8>, stream: &Stream, places: Range<usize>) {
     let mut items = Items::default();
-    // No fields are those of all.
+    // The master entry has no fields.
     [places.len() as u64, 0, 0, 0].into_iter().for_each(|number| items.number(number));
     let first = stream.entries(places.clone()).next().map_or(Id::ZERO, |it| it.id);
     for entry in stream.entries(places) {
@@ -241,7 +241,7 @@ impl Items {
     fn packed(self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes.len() + 7);
         out.put_u32_le(u32::try_from(self.bytes.len() + 7).expect("what is dumped is bounded"));
-        // Where there are too many, they are to be counted.
+        // A count that overflows is saturated, so the reader must count.
         out.put_u16_le(u16::try_from(self.count).unwrap_or(u16::MAX));
         out.put_slice(&self.bytes);
         out.put_u8(END);

@@ -103,7 +103,7 @@ fn stream(entries: &[Vec<Vec<u8>>]) -> Collection {
     let consumer = stream.see(group, b"c", LogTime(5)).number;
     for (n, fields) in (1..).zip(entries) {
         let fields: Vec<_> = fields.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-        // Their second parts descend.
+        // Their sequence numbers descend.
         let id = Id::new(n, 1_000 - n);
         stream.add(id, &fields);
         if n % 3 == 0 {
