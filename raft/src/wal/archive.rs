@@ -1,7 +1,7 @@
 //! Entries read back from the segments.
 //!
-//! Memory has the end of the log alone. Whoever needs older entries reads them here, beside the writer,
-//! which meanwhile writes, purges and uses files again:
+//! Only the tail of the log is in memory. Older entries are read here, concurrently with the writer, which keeps
+//! writing, purging and reusing files:
 //!
 //! ```text
 //!   reader   find: where is entry 7?  read ............ read ........  drop
@@ -9,12 +9,11 @@
 //!   writer               purge up to 9, segment 3 is not needed         its file may be used again
 //! ```
 //!
-//! 1. A reader holds the segments that it reads. Their files are not written to before it lets go.
-//! 2. What is read must be the batch that the index names: its segment, offset and checksums. The secret of a
-//!    segment is part of them, so no later use of a file can pass for it.
-//! 3. Entries that are written once more, to free a segment, are found at their new place from the moment
-//!    that the writer sets out to write them. Until they are there, readers get them from memory: on a
-//!    full disk that may take long.
+//! 1. A reader pins the segments that it reads. Their files are not overwritten until it releases them.
+//! 2. What is read must be the batch that the index names: its segment, offset and checksums. The checksums include the
+//!    segment's secret, so data from a later use of the file cannot match.
+//! 3. Entries that are relocated to free a segment are indexed at their new position as soon as the write begins. Until
+//!    it completes, which may take long on a full disk, readers get them from memory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,7 +43,7 @@ pub(super) struct Archive {
     pub(super) index: Index,
     /// The segments in use, oldest first.
     pub(super) live: BTreeMap<SegmentId, Arc<LiveSegment>>,
-    /// A batch of entries that are written once more, until it is in its file.
+    /// A batch of relocated entries, until it is written.
     pub(super) moving: Option<(BatchAt, Bytes)>,
 }
 
@@ -77,15 +76,15 @@ impl Archive {
         self.index.oldest().map_or(segment, |oldest| oldest.min(segment))
     }
 
-    /// Takes the segments out of use that lie before `first`.
+    /// Releases the segments before `first`.
     pub(super) fn release(&mut self, first: SegmentId) -> Vec<Arc<LiveSegment>> {
         let kept = self.live.split_off(&first);
         std::mem::replace(&mut self.live, kept).into_values().collect()
     }
 }
 
-/// Reads as many entries from the front of `range` as have payloads of at most `bytes_max` bytes together,
-/// and at least one. None: the first is not there, or is not any more.
+/// Reads at least one entry from the front of `range`, and as many as fit in `bytes_max` payload bytes. None: the first
+/// is not, or no longer, in the log.
 pub(super) fn read(
     archive: &Mutex<Archive>,
     group: GroupId,

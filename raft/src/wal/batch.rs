@@ -44,8 +44,8 @@ impl SegmentId {
     }
 }
 
-/// The random number that seeds all checksums of a segment, so that no value, however chosen, and
-/// no byte left by an earlier use of the file can pass for a batch of it.
+/// The random number that seeds all checksums of a segment, so that neither a crafted value nor bytes left by an
+/// earlier use of the file can be mistaken for one of its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Secret(pub(super) [u8; SECRET_BYTES]);
 
@@ -65,7 +65,7 @@ impl Secret {
     }
 }
 
-/// What a batch says of itself.
+/// A batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     /// The directory that the log belongs to.
@@ -74,13 +74,13 @@ pub(super) struct Header {
     pub(super) segment: SegmentId,
     /// Where in the segment it lies, in bytes. A head lies at 0.
     pub(super) offset: u64,
-    /// The start of the node that wrote it.
+    /// The boot that wrote it.
     pub(super) boot: Boot,
     /// Its number.
     pub(super) sequence: Sequence,
     /// The last batch for which a sync had returned when this one was composed.
     pub(super) synced: Sequence,
-    /// The oldest segment that is still needed once this batch is there.
+    /// The oldest segment that is still needed once this batch is written.
     pub(super) first: SegmentId,
     /// Its length on disk, padding included, in units of [`BLOCK_BYTES`].
     pub(super) blocks: u32,

@@ -30,9 +30,8 @@ pub struct Wal {
 
 /// The log of one group. Cheap to clone.
 ///
-/// Changes show at once and reach the disk in the order in which they were made. None waits for
-/// the disk, only for room in the queue; whoever needs to know that something is durable gives a
-/// [`Done`].
+/// Changes are visible at once and reach the disk in order. Calls wait only for queue capacity, never for the disk; a
+/// caller that needs durability passes a [`Done`].
 #[derive(Clone, Debug)]
 pub struct GroupLog {
     pub(super) shared: Arc<Shared>,
@@ -50,7 +49,7 @@ pub(super) struct Shared {
     pub(super) pressure: watch::Receiver<Pressure>,
     pub(super) append_bytes_max: usize,
     pub(super) archive: Arc<Mutex<Archive>>,
-    /// Where old entries are read, and how many may do so at the same time.
+    /// Where old entries are read, and the limit on concurrent reads.
     pub(super) thread: Thread,
     pub(super) readers: Semaphore,
 }
@@ -73,15 +72,15 @@ impl Wal {
         locked(&self.shared.caches).keys().copied().collect()
     }
 
-    /// Forgets all that the log holds of `group` but its vote, which must outlive it: a replica
-    /// never votes twice in a term, whatever becomes of its group. Durable once this returns.
+    /// Drops everything of `group` except its vote, which must outlive it: a replica never votes twice in a term,
+    /// whatever happens to its group. Durable once this returns.
     ///
     /// # Errors
     ///
     /// [`LogClosed`] if the writer has stopped.
     pub async fn drop_group(&self, group: GroupId) -> Result<(), LogClosed> {
         let (sender, durable) = oneshot::channel();
-        // Whoever waited may have gone.
+        // The waiter may be gone.
         let done = Box::new(move || sender.send(()).unwrap_or_default());
         self.group(group).submit(Record::Drop(group), Some(done)).await?;
         durable.await.map_err(|_dropped| LogClosed)
@@ -92,8 +91,8 @@ impl Wal {
         self.shared.gauges.synced()
     }
 
-    /// Takes room for a proposal with `bytes` of entries. Ask before it is proposed, and keep the
-    /// [`Room`] until it has been appended.
+    /// Reserves space for a proposal with `bytes` of entries. Call it before proposing, and keep the [`Room`] until
+    /// they are appended.
     ///
     /// # Errors
     ///
@@ -102,8 +101,8 @@ impl Wal {
         self.shared.admit(Origin::Proposal, bytes)
     }
 
-    /// Takes room for `bytes` of entries that a leader sends. Ask before Raft sees them, and keep
-    /// the [`Room`] until they have been appended. Requests without entries need none.
+    /// Reserves space for `bytes` of entries from a leader. Call it before Raft sees them, and keep the [`Room`] until
+    /// they are appended. Requests without entries need none.
     ///
     /// # Errors
     ///
@@ -117,7 +116,7 @@ impl Wal {
         self.shared.pressure.clone()
     }
 
-    /// Has the writer look how much room there is: nobody tells it who else fills the disk.
+    /// Makes the writer measure free space: it is not notified when others fill the disk.
     pub fn measure(&self) {
         self.shared.measure();
     }
@@ -127,19 +126,19 @@ impl Wal {
         self.counts().disk_room_bytes == 0
     }
 
-    /// Returns what the log has done and holds.
+    /// Returns the log's statistics.
     pub fn counts(&self) -> Counts {
         self.shared.gauges.counts()
     }
 
-    /// Returns how many seconds each sync took. Clones are one.
+    /// Returns the histogram of sync durations, in seconds. Clones share it.
     pub fn sync_seconds(&self) -> &Histogram {
         &self.shared.gauges.sync_seconds
     }
 
     /// Asks the writer to write and sync what is queued, and stop. Later changes are refused.
     pub async fn close(&self) {
-        // A writer that has stopped already is what was asked for.
+        // If the writer has stopped already, there is nothing to do.
         if let Ok(permit) = self.shared.queue.reserve().await {
             permit.send(WriterRequest::Close);
         }
@@ -150,14 +149,14 @@ impl Shared {
     fn admit(&self, origin: Origin, bytes: u64) -> Result<Room, Full> {
         let room = self.gauges.admit(origin, bytes);
         if matches!(room, Err(Full::Disk)) {
-            // Somebody may have made room; nothing else would make the writer look.
+            // Space may have been freed; nothing else would make the writer check.
             self.measure();
         }
         room
     }
 
     fn measure(&self) {
-        // Once is enough, and if the queue is full the writer will look anyway.
+        // One request is enough, and if the queue is full the writer will measure anyway.
         if !self.gauges.is_asked.swap(true, Ordering::Relaxed)
             && self.queue.try_send(WriterRequest::Measure).is_err()
         {
@@ -176,15 +175,14 @@ impl GroupLog {
         self.cache().outline.group_state()
     }
 
-    /// Returns whether the node's log has little room left, for whatever is purged too late.
+    /// Returns whether the node's log is low on space, so that purges must not be delayed.
     pub fn is_short(&self) -> bool {
         self.shared.gauges.is_short.load(Ordering::Relaxed)
     }
 
-    /// Returns entries that are not purged: as many from the front of `range` as have payloads of at most
-    /// `bytes_max` bytes together, and at least one if there is any. They show as soon as they are
-    /// appended, durable or not. Those that memory does not have any more are read from the disk, beside
-    /// the runtime.
+    /// Returns unpurged entries from the front of `range`: as many as fit in `bytes_max` payload bytes, and at least
+    /// one if there is any. They are visible once appended, durable or not. Those no longer in memory are read from
+    /// disk, off the runtime.
     ///
     /// # Errors
     ///
@@ -204,7 +202,7 @@ impl GroupLog {
             let cache = self.cache();
             match cache.has(&entries, cuts) {
                 Some(true) if !entries.is_empty() => return Ok(entries),
-                // The entries were purged meanwhile, or others took their place: look again.
+                // The entries were purged or replaced meanwhile: retry.
                 None => {}
                 Some(_) if first < cache.outline.state.unpurged() => {}
                 Some(_) => {
@@ -258,8 +256,8 @@ impl GroupLog {
         self.submit(Record::Truncate(self.id, cut.checked_sub(1)), None).await
     }
 
-    /// Purges the entries up to `upto`. Past the end of the log it empties
-    /// the log, which then continues after `upto`. Not synced. Never takes an earlier one back.
+    /// Purges the entries up to `upto`. Past the end of the log it empties the log, which then continues after `upto`.
+    /// Not synced. Never undoes an earlier purge.
     ///
     /// # Errors
     ///
@@ -280,8 +278,8 @@ impl GroupLog {
         self.submit(record, None).await
     }
 
-    /// Lets go, on disk, of purged entries up to `floor`, the position of the older of two
-    /// snapshots that verified. Not synced. Never decreases.
+    /// Releases purged entries on disk up to `floor`, the position of the older of two verified snapshots. Not synced.
+    /// Never decreases.
     ///
     /// # Errors
     ///
@@ -290,8 +288,7 @@ impl GroupLog {
         self.submit(Record::Floor(self.id, floor), None).await
     }
 
-    /// Saves the vote. `done` runs once it is durable: answer nobody before (design,
-    /// invariant 1).
+    /// Saves the vote. `done` runs once it is durable: send no reply before that (design, invariant 1).
     ///
     /// # Errors
     ///
@@ -314,8 +311,7 @@ impl GroupLog {
         self.submit(Record::Committed(self.id, committed), None).await
     }
 
-    /// Notes that the newest snapshot is that at `snapshot`, of so many bytes: the log asks for the next one
-    /// by that.
+    /// Records the position, `snapshot`, and size of the newest snapshot: the log schedules the next one from them.
     ///
     /// # Errors
     ///
@@ -333,16 +329,16 @@ impl GroupLog {
         Ok(())
     }
 
-    /// Returns whether the log continues after `snapshot` without a gap (an empty log does, and
-    /// so does one that ends before it), so that the two together are a whole state. Without a
-    /// snapshot: whether the log still begins with the group's first entry.
+    /// Returns whether the log continues after `snapshot` without a gap (an empty log does, and so does one that ends
+    /// before it), so that the two together are a complete state. Without a snapshot: whether the log still begins with
+    /// the group's first entry.
     pub fn follows(&self, snapshot: Option<LogPosition>) -> bool {
         self.cache().outline.state.start <= after(snapshot)
     }
 
-    /// Makes the log continue after `snapshot`, the one that the replica starts from. What was purged
-    /// becomes the lower of the two. If the log ends before the snapshot, or holds another entry
-    /// there, it is emptied and continues after the snapshot; the vote stays.
+    /// Makes the log continue after `snapshot`, the one that the replica starts from. The purge point becomes the lower
+    /// of the two. If the log ends before the snapshot, or holds another entry there, it is emptied and continues after
+    /// the snapshot; the vote stays.
     ///
     /// # Errors
     ///
@@ -359,7 +355,7 @@ impl GroupLog {
             (after(snapshot) < cache.outline.state.unpurged(), there)
         };
         match snapshot {
-            // Of what was purged, the entry at the snapshot may be gone, and those behind it be there.
+            // Among purged entries, the one at the snapshot may be gone while later ones remain.
             Some(snapshot) if there != Some(snapshot) && !(rewinds && there.is_none()) => {
                 self.submit(Record::Reset(self.id, snapshot), None).await
             }
@@ -368,7 +364,7 @@ impl GroupLog {
         }
     }
 
-    /// Shows a change and queues its record, in one step, so that both happen in one order.
+    /// Applies a change in memory and queues its record atomically, so that both have the same order.
     async fn submit(&self, record: Record, done: Option<Done>) -> Result<(), LogClosed> {
         let Ok(permit) = self.shared.queue.reserve().await else { return Err(LogClosed) };
         let mut cache = self.cache();

@@ -10,26 +10,25 @@ use super::record::{Record, entry_bytes};
 use super::space::{Gauges, Held};
 use crate::types::GroupId;
 
-/// Parts that are looked at before all are searched.
+/// Newest parts that are checked before a full search.
 const NEWEST_PARTS: usize = 4;
 
-/// What the groups of a node show.
+/// The in-memory views of a node's groups.
 pub(super) type GroupCaches = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupCache>>>>;
 
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics in the middle of a change")
 }
 
-/// What a group shows: the state with all that is queued, and the last entries.
+/// A group's visible state, including all queued changes, and its last entries.
 #[derive(Debug, Default)]
 pub(super) struct GroupCache {
     pub(super) outline: GroupSummary,
-    /// What memory has of the end of the log, oldest first: all that the writer has not written yet, and
-    /// some before that.
+    /// The cached tail of the log, oldest first: all entries not yet written, and some before them.
     parts: VecDeque<Part>,
     /// How many changes were queued.
     changes: u64,
-    /// How many of them took entries away from the end of the log.
+    /// How many of them truncated the log.
     cuts: u64,
 }
 
@@ -53,22 +52,22 @@ impl Part {
     }
 }
 
-/// Where entries are that somebody wants.
+/// Where requested entries are.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// Here: as many as were asked for, or none if there are none.
+    /// In memory: as many as were asked for, or none if there are none.
     Here(Vec<LogEntry>),
-    /// The first ones are on disk alone. No truncation was queued since this many.
+    /// The first ones are only on disk. Carries the truncation count at the time of the lookup.
     OnDisk(Range<u64>, u64),
 }
 
 impl GroupCache {
-    /// Returns the front of a group whose entries are on disk.
+    /// Returns the cache of a group whose entries are on disk.
     pub(super) fn new(outline: GroupSummary) -> Self {
         Self { outline, ..Self::default() }
     }
 
-    /// Follows a record that is on its way to the writer, and returns the number of the change.
+    /// Applies a record that is being queued for the writer, and returns the number of the change.
     ///
     /// # Panics
     ///
@@ -117,8 +116,8 @@ impl GroupCache {
         }
     }
 
-    /// Looks for entries that are not purged: as many from the front of `range` as have payloads of at most
-    /// `bytes_max` bytes together, and at least one.
+    /// Looks up unpurged entries from the front of `range`: as many as fit in `bytes_max` payload bytes, and at least
+    /// one.
     pub(super) fn find(&self, range: &Range<u64>, bytes_max: u64) -> Found {
         let state = self.outline.state;
         let first = state.start.max(state.unpurged());
@@ -127,7 +126,7 @@ impl GroupCache {
         if range.start < in_memory.min(range.end) {
             return Found::OnDisk(range.start..in_memory.min(range.end), self.cuts);
         }
-        // Nearly all want the newest entries, and a search would miss the processor's cache at each step.
+        // Most lookups are for the newest entries, and a search would miss the CPU cache at each step.
         let is_before = |part: &Part| part.next() <= range.start;
         let before = match self.parts.iter().rev().take(NEWEST_PARTS).position(is_before) {
             Some(behind) => self.parts.len() - behind,
@@ -144,9 +143,9 @@ impl GroupCache {
         Found::Here(fits.cloned().collect())
     }
 
-    /// Returns whether `entries`, which were read from disk after so many cuts, are those of the log.
+    /// Returns whether `entries`, read from disk at this truncation count, are still in the log.
     pub(super) fn has(&self, entries: &[LogEntry], cuts: u64) -> Option<bool> {
-        // Whoever has cut the log may have put others in their place.
+        // After a truncation they may have been replaced.
         (self.cuts == cuts).then(|| {
             let mut positions = entries.iter().map(|entry| entry.position);
             let start = self.outline.state.start;

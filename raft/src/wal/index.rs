@@ -12,7 +12,7 @@ use super::{GroupState, LogEntry};
 use crate::limits;
 use crate::types::{GroupId, LogPosition, Term};
 
-/// A record does not fit what the log holds.
+/// A record is inconsistent with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordMismatch;
 
@@ -31,15 +31,15 @@ pub(super) fn after(position: Option<LogPosition>) -> u64 {
 }
 
 impl State {
-    /// Follows `record`, which is about this group.
+    /// Applies `record`, which belongs to this group.
     pub(super) fn apply(&mut self, record: &Record) -> Result<(), RecordMismatch> {
         match record {
             Record::State(_, state) => *self = *state,
             Record::Append(_, entries) => {
                 let from = entries.first().ok_or(RecordMismatch)?.position.index;
                 if self.next == 0 && self.purged.is_none() {
-                    // A log that never held anything may begin anywhere: whether a snapshot
-                    // covers what is before it is decided where the two are put together.
+                    // A log that was always empty may begin anywhere: whether a snapshot covers the earlier entries is
+                    // checked where the two are combined.
                     (self.start, self.next) = (from, from);
                 }
                 if from != self.next {
@@ -84,7 +84,7 @@ impl State {
         Ok(())
     }
 
-    /// Lets go of entries that neither Raft nor the older snapshot needs.
+    /// Releases entries that neither Raft nor the older snapshot needs.
     fn settle(&mut self) {
         self.start = self.start.max(after(self.purged).min(after(self.floor)));
     }
@@ -95,17 +95,17 @@ impl State {
     }
 }
 
-/// The state of a group, and the terms of its entries: few, for each lasts until a leader is lost.
+/// The state of a group, and the terms of its entries: few, since each lasts until a leader is lost.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GroupSummary {
     pub(super) state: State,
-    /// From which index on which term, ascending. While a log is read back from its middle, those of
-    /// the first entries may be missing.
+    /// The first index of each term, ascending. During a replay from the middle of a log, those of the first entries
+    /// may be missing.
     terms: VecDeque<(u64, Term)>,
 }
 
 impl GroupSummary {
-    /// Follows `record`, which is about this group.
+    /// Applies `record`, which belongs to this group.
     pub(super) fn apply(&mut self, record: &Record) -> Result<(), RecordMismatch> {
         self.state.apply(record)?;
         match record {
@@ -153,19 +153,19 @@ impl GroupSummary {
         self.state.next.checked_sub(1).and_then(|last| self.position(last)).or(self.state.purged)
     }
 
-    /// Returns what others are told of it.
+    /// Returns its public state.
     pub(super) fn group_state(&self) -> GroupState {
         let State { vote, committed, purged, floor, .. } = self.state;
         GroupState { purged, last: self.last(), vote, committed, floor }
     }
 }
 
-/// Entries of one group that follow one another in one segment. Other groups' may lie between them.
+/// Consecutive entries of one group in one segment. Other groups' entries may be interleaved.
 #[derive(Clone, Copy, Debug)]
 struct EntryRun {
     /// The index of the first.
     first: u64,
-    /// The batch that it lies in. The others are there, or in batches behind it.
+    /// The batch of the first. The others are in it or in later batches.
     at: BatchAt,
     /// How many bytes the group had appended before them.
     before_bytes: u64,
@@ -185,10 +185,10 @@ pub(super) struct SnapshotCoverage {
 pub(super) struct GroupIndex {
     /// All but the entries.
     pub(super) outline: GroupSummary,
-    /// Where entries `start..next` lie. While a log is read back from its middle, those at the front
-    /// may be missing until later records say that they are not needed.
+    /// Where entries `start..next` are. During a replay from the middle of a log, the first ones may be missing until
+    /// later records release them.
     runs: VecDeque<EntryRun>,
-    /// Whether the next entry takes the place of one that was truncated.
+    /// Whether the next entry replaces a truncated one.
     is_cut: bool,
     /// Bytes that the group has appended.
     bytes: u64,
@@ -248,7 +248,7 @@ impl GroupIndex {
         }
     }
 
-    /// Forgets where entries lay that are not kept any more.
+    /// Drops the locations of entries that are no longer kept.
     fn trim(&mut self) {
         let State { start, next, .. } = self.outline.state;
         while self.runs.back().is_some_and(|last| start == next || next <= last.first) {
@@ -272,8 +272,8 @@ impl GroupIndex {
             .map_or(0, |saved| self.bytes - self.bytes_before(saved.next.min(next), next));
     }
 
-    /// Returns about how many bytes the group had appended before the entry `index`, of a log that
-    /// ends at `next`: those of a run count as equally long.
+    /// Estimates the bytes that the group had appended before entry `index`, in a log that ends at `next`. The entries
+    /// of a run are assumed to be of equal size.
     fn bytes_before(&self, index: u64, next: u64) -> u64 {
         let count = self.runs.partition_point(|run| run.first <= index);
         let Some(run) = count.checked_sub(1).map(|i| self.runs[i]) else {
@@ -298,7 +298,7 @@ impl GroupIndex {
         (self.saved.map_or(0, |saved| saved.bytes), self.unsaved_bytes)
     }
 
-    /// Returns whether exactly the entries are there that should be.
+    /// Returns whether exactly the expected entries are present.
     fn is_whole(&self) -> bool {
         let State { start, next, .. } = self.outline.state;
         match self.runs.front() {
@@ -307,8 +307,7 @@ impl GroupIndex {
         }
     }
 
-    /// Returns where to begin to read for the entry `index`, and the index up to which to read on from
-    /// there.
+    /// Returns where to start reading for entry `index`, and up to which index to continue from there.
     pub(super) fn find(&self, index: u64) -> Option<(BatchAt, u64)> {
         let State { start, next, .. } = self.outline.state;
         if !(start..next).contains(&index) {
@@ -328,12 +327,12 @@ impl GroupIndex {
 /// What the log holds of all groups.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// In order, so that heads are written alike.
+    /// Ordered, so that heads are deterministic.
     pub(super) groups: BTreeMap<GroupId, GroupIndex>,
 }
 
 impl Index {
-    /// Follows a record that lies in the batch `at`.
+    /// Applies a record of the batch `at`.
     pub(super) fn apply(&mut self, record: &Record, at: BatchAt) -> Result<(), RecordMismatch> {
         match record.group() {
             Some(group) => self.groups.entry(group).or_default().apply(record, at),
@@ -359,12 +358,12 @@ impl Index {
         self.groups.values().filter_map(GroupIndex::oldest).min()
     }
 
-    /// Returns all that is known of a group but for where its entries are.
+    /// Returns a group's state without the locations of its entries.
     pub(super) fn outline(&self, group: GroupId) -> GroupSummary {
         self.groups.get(&group).map(|holding| holding.outline.clone()).unwrap_or_default()
     }
 
-    /// Returns the first group whose entries are not all there.
+    /// Returns the first group with missing entries.
     pub(super) fn broken(&self) -> Option<GroupId> {
         self.groups.iter().find(|(_, holding)| !holding.is_whole()).map(|(group, _)| *group)
     }

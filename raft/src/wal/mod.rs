@@ -1,4 +1,4 @@
-//! The log: one for all groups of a node, one write and one fdatasync per batch.
+//! The write-ahead log, shared by all groups of a node: one write and one fdatasync per batch.
 //!
 //! ```text
 //!   GroupLog s0 --+                                     +-- segment 7 --+  +-- segment 8 --+
@@ -8,46 +8,44 @@
 //!      +- older ones are read back from the segments       c  closing batch   m  marker
 //! ```
 //!
-//! A [`GroupLog`] changes what it shows at once and queues a record of the change. The [`Writer`]
-//! drains the queue into one batch, writes it, syncs it if anybody waits for that, and then tells
-//! those who wait. While it syncs, the queue fills: the disk's own pace makes the batches.
+//! A [`GroupLog`] updates its in-memory view at once and queues a record of the change. The [`Writer`] drains the queue
+//! into one batch, writes it, syncs it if there are waiters, and then calls them back. The queue fills during the sync,
+//! so the disk's speed sets the batch size (group commit).
 //!
-//! So Raft finds in memory what it applies and replicates. What it wants later, for a follower that was
-//! away or after a start, comes from the disk, beside the threads that serve requests (`archive.rs`). The log
-//! may thus grow with the data, and snapshots are as rare as that makes them (`space.rs`).
+//! So Raft applies and replicates from memory. Older entries, for a lagging follower or after a restart, are read from
+//! disk, off the threads that serve requests (`archive.rs`). The log can thus grow with the data, which keeps snapshots
+//! rare (`space.rs`).
 //!
 //! # Segments
 //!
-//! The log is a chain of batches in segments of fixed length. A segment is a file that was filled
-//! with zeros and made durable before its first use, and that is used again once it is no longer
-//! needed; its name means nothing. It begins with a *head*: a batch that holds the state of
-//! every group at exactly this point, so that nothing before it is needed but entries. It ends
-//! with a *closing batch*, for which there is always room. Each segment has a random secret that
-//! seeds its checksums; the closing batch before it announces the secret and the head repeats it.
+//! The log is a chain of batches in fixed-length segments. A segment is a file that is zero-filled and synced before
+//! its first use, and reused once it is no longer needed; its name has no meaning. It begins with a *head*: a batch
+//! with the state of every group at exactly this point, so that only entries are needed from earlier segments. It ends
+//! with a *closing batch*, for which there is always room. Each segment has a random secret that seeds its checksums;
+//! the preceding closing batch announces the secret and the head repeats it.
 //!
 //! # Invariants
 //!
 //! 1. Sequences grow by one per batch, for ever; boots never decrease along the chain.
 //! 2. A callback runs only after a sync has returned for its batch and all before it.
 //! 3. The old segment is synced before the next head is written.
-//! 4. A header's `first` names the oldest segment that is needed once the batch is there. A file
-//!    is used again only when the `first` of a *synced* batch lies beyond its segment.
-//! 5. A header's `synced` tells, when read back, that all up to there was once durable: if the
-//!    chain ends before it, the disk has lost synced bytes and the log refuses to open.
+//! 4. A header's `first` names the oldest segment needed once the batch is written. A file is reused only when the
+//!    `first` of a *synced* batch is past its segment.
+//! 5. A header's `synced` proves that everything up to that sequence was once durable: if the chain ends before it, the
+//!    disk has lost synced bytes and the log refuses to open.
 //! 6. A sync that no batch follows within 5 ms, and a clean stop, are followed by a *marker*, an empty
 //!    batch, so that what was synced last is covered by 5 as well.
-//! 7. Nothing that was found at start is shown before it is durable again: batches that may not
-//!    have been synced are written once more and synced, then a marker under the new boot.
+//! 7. Nothing recovered at startup is visible before it is durable again: batches that may not have been synced are
+//!    rewritten and synced, followed by a marker under the new boot.
 //! 8. Bytes in memory, in the queue and on disk are bounded ([`Wal::admit`]); one segment is
 //!    reserved for what cannot be refused: votes, purges, heads.
-//! 9. After a failed sync nothing more is written and no callback runs: the process ends. So it does
-//!    after a failed write, but for one that found no room: that one is made again, with the same bytes
-//!    at the same place, until there is some.
+//! 9. After a failed sync nothing more is written and no callback runs: the process exits. The same holds for a failed
+//!    write, unless it lacked space: that write is retried, with the same bytes at the same offset, until there is
+//!    space.
 //!
-//! What this cannot tell: damage to the last synced write, while no later header is on disk, from
-//! a write that a power cut tore. A marker narrows that window, and the peers' memory of
-//! [`Wal::synced`] catches most of the rest (D8). And what is written again at start (7) is taken
-//! not to turn to garbage when a power cut interrupts that: the bytes are the same.
+//! Limits: until a later header is on disk, damage to the last synced write cannot be told from a write torn by a power
+//! cut. A marker narrows that window, and the peers' memory of [`Wal::synced`] catches most of the rest (D8). And the
+//! rewrite at startup (7) is assumed not to turn to garbage if a power cut interrupts it, since the bytes are the same.
 
 mod archive;
 mod batch;
@@ -89,7 +87,7 @@ pub struct WalConfig {
     /// Segments past which the groups that pin the oldest are made to snapshot, however large the data is.
     /// At twice as many, entries are refused. At least 2.
     pub segments_max: usize,
-    /// Most bytes of entries in memory. Those that are on disk leave most of it to others.
+    /// Most bytes of entries in memory. Entries already on disk use only a small part.
     pub memory_bytes_max: u64,
 }
 
@@ -98,11 +96,11 @@ pub struct WalConfig {
 pub struct LogEntry {
     /// Where it is.
     pub position: LogPosition,
-    /// What it says.
+    /// Its content.
     pub payload: Payload,
 }
 
-/// What an entry says. The log does not look inside.
+/// The content of an entry. Opaque to the log.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Payload {
     /// Nothing: a leader's first entry.
@@ -149,8 +147,7 @@ pub struct GroupState {
     pub floor: Option<LogPosition>,
 }
 
-/// Called once, after the fdatasync that covers what it was given with. Dropped uncalled if the
-/// log fails.
+/// Called once, after the fdatasync that covers its change. Dropped uncalled if the log fails.
 pub type Done = Box<dyn FnOnce() + Send>;
 
 /// Where a log lives, and who opens it.
@@ -162,11 +159,11 @@ pub struct Place {
     pub directory: PathBuf,
     /// The data directory that the log belongs to.
     pub id: DirectoryId,
-    /// This start of the node, which the identity already holds.
+    /// This boot of the node, already recorded in the identity.
     pub boot: Boot,
 }
 
-/// Whether this directory has been used before, as its identity tells.
+/// Whether this directory has been used before, according to its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
     /// There is no identity yet, so there must be no log yet either.
@@ -175,8 +172,7 @@ pub enum Start {
     Again,
 }
 
-/// The writer has stopped: the node is going down. What was not yet called back may or may not
-/// become durable.
+/// The writer has stopped: the node is going down. Changes not yet called back may or may not become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the log has stopped; the node is going down, start it again")]
 pub struct LogClosed;
@@ -187,7 +183,7 @@ impl From<LogClosed> for std::io::Error {
     }
 }
 
-/// Why a log does not open. Nothing has been changed by then that a second attempt would miss.
+/// Why a log does not open. The failed attempt has changed nothing that a retry would need.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// The disk failed.
@@ -200,7 +196,7 @@ pub enum WalError {
         action: &'static str,
         /// On which file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system error.
         source: std::io::Error,
     },
     /// Bytes that were durable are gone or changed.
@@ -216,7 +212,7 @@ pub enum WalError {
         /// What was found.
         what: String,
     },
-    /// The log is another directory's.
+    /// The log belongs to another directory.
     #[error(
         "{path} belongs to the log of directory {found}, not of this one, {expected}; nothing was \
          changed; put back the files that belong here, or start with the other directory"
@@ -256,9 +252,9 @@ pub enum WalError {
          remove this node from the cluster, wipe the directory and add it as a new node"
     )]
     Restored {
-        /// The number of this start.
+        /// The number of this boot.
         boot: Boot,
-        /// The number of the start that wrote last.
+        /// The number of the boot that wrote last.
         last: Boot,
     },
 }

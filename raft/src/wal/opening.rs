@@ -25,11 +25,11 @@ use crate::limits;
 use crate::runtime::watch;
 use crate::types::{Boot, DirectoryId, GroupId, LogPosition, Sequence};
 
-/// Opens the log of a directory, or makes it.
+/// Opens or creates the log of a directory.
 ///
-/// [`Start::First`] makes an empty log, durable with its directory; it erases one that holds
-/// nothing but its first head, which an earlier first start may have left. [`Start::Again`] finds
-/// all that was durable, and makes durable what it shows.
+/// [`Start::First`] durably creates an empty log and its directory; it erases a log with only its first head, which an
+/// interrupted first start may have left. [`Start::Again`] recovers all that was durable, and syncs whatever it
+/// exposes.
 ///
 /// # Errors
 ///
@@ -87,7 +87,7 @@ pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error
     move |source| WalError::Io { action, path, source }
 }
 
-/// Makes a log with nothing in it.
+/// Creates an empty log.
 fn found(place: &Place, config: WalConfig, align: usize) -> Result<Tail, WalError> {
     let directory = place.directory.clone();
     for path in place.disk.list(&directory).map_err(failed("list", &directory))? {
@@ -113,7 +113,7 @@ fn found(place: &Place, config: WalConfig, align: usize) -> Result<Tail, WalErro
     Ok(tail)
 }
 
-/// Finds a log again.
+/// Recovers an existing log.
 fn recover(place: &Place, config: WalConfig, align: usize) -> Result<Tail, WalError> {
     let mut recovery = Recovery::examine(place)?;
     let (index, end) = recovery.walk()?;
@@ -145,7 +145,7 @@ fn resume(tail: &mut Tail) -> io::Result<()> {
     tail.sync()
 }
 
-/// Returns the end of a log that has no batch yet.
+/// Returns the tail of a log without batches.
 #[expect(clippy::too_many_arguments, reason = "they are what the two ways to open a log differ in")]
 fn new_tail(
     place: &Place,
@@ -189,14 +189,14 @@ pub(super) fn read(file: &SegmentFile) -> Result<Bytes, WalError> {
     Ok(bytes.into())
 }
 
-/// The log of a node that does not run.
+/// The log of a stopped node.
 #[derive(Debug)]
 pub struct StoredLog {
     archive: Mutex<Archive>,
 }
 
 impl StoredLog {
-    /// Finds the log of a data directory as its node would, and changes nothing.
+    /// Recovers the log of a data directory as its node would, but read-only.
     ///
     /// # Errors
     ///
@@ -224,22 +224,21 @@ impl StoredLog {
         archive::lock(&self.archive).index.outline(group).group_state()
     }
 
-    /// Returns which entries come after `snapshot`: those of a log that starts from it. `None`: some
-    /// between them are gone, so the two are no whole.
+    /// Returns the range of entries after `snapshot`, for a log that starts from it. `None`: there is a gap, so the two
+    /// are not a complete state.
     pub fn after(&self, group: GroupId, snapshot: Option<LogPosition>) -> Option<Range<u64>> {
         let outline = archive::lock(&self.archive).index.outline(group);
         let (from, next) = (snapshot.map_or(0, |snapshot| snapshot.index + 1), outline.state.next);
         if from < outline.state.start {
             return None;
         }
-        // A log that has another entry there is of a past that never was.
+        // A log with another entry there belongs to an overwritten history.
         let there = snapshot.and_then(|snapshot| outline.position(snapshot.index));
         let is_other = there.is_some_and(|there| Some(there) != snapshot);
         Some(from..if is_other { from } else { next.max(from) })
     }
 
-    /// Returns as many entries from the front of `range` as have payloads of at most `bytes_max` bytes
-    /// together, and at least one.
+    /// Returns at least one entry from the front of `range`, and as many as fit in `bytes_max` payload bytes.
     ///
     /// # Errors
     ///

@@ -29,7 +29,7 @@ use crate::types::{GroupId, LogPosition, Vote};
 
 /// What the log holds of a group besides its entries.
 ///
-/// Entries `start..next` are on disk. Raft asks for those above `purged` alone.
+/// Entries `start..next` are on disk. Raft asks only for those above `purged`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     /// The vote, kept even when the group is dropped.
@@ -55,7 +55,7 @@ pub(super) enum Record {
     Append(GroupId, Arc<[LogEntry]>),
     /// Entries with a higher index (all, if `None`) are no longer part of the log.
     Truncate(GroupId, Option<u64>),
-    /// Raft needs no entries up to here; `None` takes all purges back, at start.
+    /// Raft needs no entries up to here; `None` undoes all purges, at startup.
     Purge(GroupId, Option<LogPosition>),
     /// Snapshots need no entries up to here.
     Floor(GroupId, LogPosition),
@@ -63,11 +63,11 @@ pub(super) enum Record {
     Vote(GroupId, Vote),
     /// What is committed, as far as is known.
     Committed(GroupId, Option<LogPosition>),
-    /// All entries of the group, from the index given: what was known of them is void.
+    /// All entries of the group, from the given index; they supersede the earlier records.
     Replace(GroupId, u64, Arc<[LogEntry]>),
     /// The log is empty and continues after this position, which counts as purged.
     Reset(GroupId, LogPosition),
-    /// The group is gone but for its vote.
+    /// The group is dropped, except for its vote.
     Drop(GroupId),
     /// The next segment has this secret. The last record of a segment.
     Close(Secret),
@@ -222,8 +222,8 @@ pub(super) fn records(payload: &Bytes) -> Option<Vec<Record>> {
     Some(records)
 }
 
-/// Follows the entries of `group` in a payload: each takes its place in `found`, and voids what was there
-/// from that place on. `None` as in [`records`].
+/// Collects the entries of `group` in a payload into `found`; each truncates what was there from its index on. `None`
+/// as in [`records`].
 pub(super) fn find_entries(
     payload: &Bytes,
     group: GroupId,
@@ -231,7 +231,7 @@ pub(super) fn find_entries(
 ) -> Option<()> {
     let mut input = LittleEndian(payload.clone());
     while let Some((tag, rest)) = input.rest().split_first() {
-        // Most of a batch are entries of others.
+        // Most of a batch belongs to other groups.
         if [APPEND, REPLACE].contains(tag) && !rest.starts_with(&group.to_bits().to_le_bytes()) {
             skip_entries(&mut input).ok()?;
         } else if let Record::Append(_, entries) | Record::Replace(_, _, entries) =

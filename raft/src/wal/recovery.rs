@@ -1,10 +1,9 @@
 //! Recovery: finding the chain of batches at startup, and telling a torn tail from corruption.
 //!
-//! Batch b follows a when both checksums hold, it lies where a ends (or is the head of the next
-//! segment), its sequence is one more and its boot not smaller. The chain is walked from the
-//! segment that its last batch names as the first needed. Before its last head nothing may be
-//! missing; after its end nothing may verify that says more was synced. Every step is idempotent,
-//! so recovery survives a crash at any point.
+//! Batch b follows a when both checksums hold, it lies where a ends (or is the head of the next segment), its sequence
+//! is one more and its boot not smaller. The chain is walked from the segment that its last batch names as the first
+//! needed. Before its last head nothing may be missing; after its end no valid header may claim that more was synced.
+//! Every step is idempotent, so recovery survives a crash at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use crate::types::Sequence;
 /// Bytes of a closing batch's payload.
 const CLOSING_BYTES: usize = 17;
 
-/// A batch as it was found.
+/// A batch as read from disk.
 struct Batch {
     header: Header,
     payload: Bytes,
@@ -48,15 +47,15 @@ fn header_at(place: &Place, bytes: &[u8], offset: usize, secret: Secret) -> Opti
     (here && Header::verifies(bytes, secret)).then_some(header)
 }
 
-/// What is known of a log while it is opened.
+/// The state of recovery.
 pub(super) struct Recovery<'a> {
     place: &'a Place,
     files: Vec<SegmentFile>,
-    /// The files whose heads are whole.
+    /// The files with intact heads.
     heads: BTreeMap<SegmentId, usize>,
     /// All secrets that were found in clear.
     secrets: BTreeMap<SegmentId, Secret>,
-    /// The files that were looked through, and what may be batches there that tell more than the chain.
+    /// The files already scanned, and their candidate batches that may claim more than the chain.
     seen: BTreeSet<usize>,
     claims: Vec<CandidateHeader>,
 }
@@ -121,7 +120,7 @@ impl<'a> Recovery<'a> {
         WalError::Damaged { directory: self.place.directory.clone(), what }
     }
 
-    /// Returns the batches of a segment, as far as they follow one another.
+    /// Returns the batches of a segment, up to the first break in the chain.
     fn chain(&self, segment: SegmentId, bytes: &Bytes) -> Vec<Batch> {
         let secret = self.secrets[&segment];
         let mut batches: Vec<Batch> = Vec::new();
@@ -139,7 +138,7 @@ impl<'a> Recovery<'a> {
         batches
     }
 
-    /// Walks the whole chain. Returns what it says, and where it ends.
+    /// Walks the whole chain. Returns the index that it builds, and where it ends.
     pub(super) fn walk(&mut self) -> Result<(Index, End), WalError> {
         let Some((&highest, &file)) = self.heads.last_key_value() else {
             return Err(self.damaged("no segment has a head that verifies".to_owned()));
@@ -181,7 +180,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Follows the records of a segment. Returns the secret that its closing batch announces.
+    /// Replays the records of a segment. Returns the secret that its closing batch announces.
     fn replay(
         &self,
         index: &mut Index,
@@ -215,10 +214,10 @@ impl<'a> Recovery<'a> {
         Ok(announced)
     }
 
-    /// Looks for batches that say that more was synced than was found, in every file.
+    /// Scans every file for batches that claim that more was synced than was found.
     ///
-    /// Their payloads need not be whole. Closing batches tell the secrets of segments whose heads
-    /// are not, even closing batches that the chain does not reach.
+    /// Their payloads need not be intact. Closing batches, even those that the chain does not reach, reveal the secrets
+    /// of segments with damaged heads.
     pub(super) fn check_rest(&mut self, end: &End) -> Result<(), WalError> {
         let last = end.header.sequence;
         for file in 0..self.files.len() {
@@ -248,8 +247,8 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    /// Notes what looks like a header in a file, if it matters to a chain that ends with `last`: it says that
-    /// more was synced, or is a closing batch.
+    /// Collects a file's candidate headers that matter to a chain that ends with `last`: those that claim that more was
+    /// synced, and closing batches.
     fn look_through(&mut self, file: usize, bytes: &Bytes, last: Sequence) {
         self.seen.insert(file);
         for offset in (0..bytes.len()).step_by(BLOCK_BYTES) {
@@ -264,8 +263,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Writes the batches that may not be durable once more, as they are, and syncs them
-    /// (invariant 7). They lie in the last segment: all before its head were synced.
+    /// Rewrites, unchanged, the batches that may not be durable, and syncs them (invariant 7). They are in the last
+    /// segment: everything before its head was synced.
     pub(super) fn rewrite(&self, end: &End) -> Result<(), WalError> {
         let segment = end.header.segment;
         let file = &self.files[self.heads[&segment]];
@@ -280,7 +279,7 @@ impl<'a> Recovery<'a> {
         file.file.sync_data().map_err(failed("sync", &file.path))
     }
 
-    /// Sorts the files into those in use and those that can be used again.
+    /// Sorts the files into live and reusable ones.
     pub(super) fn sorted(
         self,
         end: &End,
@@ -313,7 +312,7 @@ impl<'a> Recovery<'a> {
         segments.take_back(Vec::new(), live.len()).map_err(failed("keep", directory))?;
         for file in unused {
             let path = file.path.clone();
-            // Whoever made it may have died before it was durable.
+            // The process that created it may have died before it was durable.
             file.file.sync_all().map_err(failed("sync", &path))?;
             segments.put_back(file).map_err(failed("remove", &path))?;
         }

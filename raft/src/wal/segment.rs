@@ -1,9 +1,8 @@
 //! The files of the log.
 //!
-//! A file is filled with zeros and made durable before its first use, so that later writes change
-//! no metadata and fdatasync has only bytes to flush. Files that are no longer needed are used
-//! again, once nobody reads them any more. One is always kept ready, or in the making, as the reserve
-//! (invariant 8).
+//! A file is filled with zeros and made durable before its first use, so that later writes change no metadata and
+//! fdatasync has only bytes to flush. Files that are no longer needed are reused once they have no readers. One is
+//! always ready, or being prepared, as the reserve (invariant 8).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,7 +30,7 @@ struct Preallocation {
     filled: u64,
 }
 
-/// The files of the log that hold no segment in use, and where others come from.
+/// The log's spare files, and the creation of new ones.
 #[derive(Debug)]
 pub(super) struct Segments {
     disk: Arc<dyn Disk>,
@@ -40,15 +39,15 @@ pub(super) struct Segments {
     free: Vec<SegmentFile>,
     /// How many of them are kept.
     free_max: usize,
-    /// Segments that are not needed, and may still be read by somebody.
+    /// Segments that are no longer needed, but may still have readers.
     lent: Vec<Arc<LiveSegment>>,
     filling: Option<Preallocation>,
-    /// The room on the disk, and when that was looked up: it costs a system call, and a busy log asks
-    /// for it a thousand times a second.
+    /// Cached free space, and when it was measured: that costs a system call, and a busy log asks a thousand times a
+    /// second.
     pub(super) space: Space,
     looked: Option<Instant>,
-    /// When a new file was last refused though there seemed to be room: the disk may have no inodes left,
-    /// or this user no quota, and neither shows before somebody tries.
+    /// When creating a file last failed despite free space: the disk may be out of inodes, or the user out of quota,
+    /// and neither shows before an attempt.
     refused: Option<Instant>,
     /// The next file gets a name with this number, or a later one.
     name_next: u64,
@@ -84,7 +83,7 @@ impl Segments {
         lent.chain(free).sum::<u64>() + self.filling.as_ref().map_or(0, |file| file.filled)
     }
 
-    /// Returns how many more files the disk has room for, as of a moment ago at most.
+    /// Returns how many more files fit on the disk, by a recent measurement.
     pub(super) fn creatable(&mut self) -> io::Result<u64> {
         if self.looked.is_none_or(|at| limits::DISK_SPACE_AGE_MAX <= at.elapsed()) {
             self.space = self.disk.space(&self.directory)?;
@@ -97,13 +96,13 @@ impl Segments {
         Ok(self.space.free_bytes.saturating_add(filled) / self.segment_bytes)
     }
 
-    /// Forgets how much room the disk had.
+    /// Invalidates the cached free space.
     pub(super) fn look_again(&mut self) {
         self.looked = None;
     }
 
-    /// Takes a durable file for a segment: one that is ready, or else a new one. Where there is neither file
-    /// nor room, the same call may be made again.
+    /// Takes a durable file for a segment: a ready one, or else a new one. If there is neither a file nor space, the
+    /// call may be retried.
     pub(super) fn take(&mut self) -> io::Result<SegmentFile> {
         loop {
             self.reclaim()?;
@@ -114,8 +113,8 @@ impl Segments {
         }
     }
 
-    /// Takes files back whose segments are not needed, of a log that still has so many. Only the `first`
-    /// of a synced batch tells (invariant 4).
+    /// Takes back the files of unneeded segments, given how many the log still has. Only the `first` of a synced batch
+    /// decides that (invariant 4).
     pub(super) fn take_back(
         &mut self,
         unneeded: Vec<Arc<LiveSegment>>,
@@ -126,7 +125,7 @@ impl Segments {
         self.reclaim()
     }
 
-    /// Keeps the files for another use that nobody reads any more.
+    /// Recycles the files that no longer have readers.
     fn reclaim(&mut self) -> io::Result<()> {
         for live in std::mem::take(&mut self.lent) {
             match Arc::try_unwrap(live) {
@@ -137,8 +136,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Keeps a durable file for another use, or deletes it. Should a power cut bring it back, it
-    /// is one more file that no segment needs.
+    /// Keeps a durable file for reuse, or deletes it. If a power cut brings it back, it is just another spare file.
     pub(super) fn put_back(&mut self, file: SegmentFile) -> io::Result<()> {
         if file.bytes == self.segment_bytes && self.free.len() < self.free_max {
             self.free.push(file);
@@ -147,7 +145,7 @@ impl Segments {
         self.remove(&file.path)
     }
 
-    /// Deletes a file that is of no use. Where that is refused for now, the next start finds it.
+    /// Deletes an unneeded file. If that fails for now, the next start finds it.
     fn remove(&self, path: &Path) -> io::Result<()> {
         match self.disk.remove_file(path) {
             Err(error) if !is_passing(&error) => Err(error),
@@ -155,8 +153,8 @@ impl Segments {
         }
     }
 
-    /// Works on the reserve for the time of one write. Returns whether there is more to do. A disk that
-    /// takes no more is no error here: it shows in [`Segments::creatable`], and entries are refused.
+    /// Does one write's worth of work on the reserve. Returns whether there is more to do. A full disk is no error
+    /// here: it shows in [`Segments::creatable`], and entries are refused.
     pub(super) fn prepare(&mut self) -> io::Result<bool> {
         self.reclaim()?;
         if !self.free.is_empty() || self.filling.is_none() && self.creatable()? == 0 {

@@ -5,15 +5,15 @@
 //!
 //! # When to snapshot
 //!
-//! A snapshot costs as much as it holds, however little was written since the one before. So a shard's is due
-//! once its log since then is as large: what writes cost does not grow with what is stored. Three bounds stand
-//! beside that rule.
+//! A snapshot's cost is proportional to its size, however little was written since the last. So one is due once a
+//! shard's log since then is as large as the snapshot: the cost per write does not grow with the data. Three bounds
+//! qualify that rule.
 //!
 //! ```text
-//!   log since the last snapshots      a third of the memory for the log      nobody is asked before
+//!   log since the last snapshots      a third of the memory for the log      no snapshot before that
 //!                                     LOG_REPLAY_BYTES_MAX                   a start would take too long:
-//!                                                                            who has most is asked
-//!   segments in use                   SEGMENTS_MIN, or three times the data  who pins the oldest is asked
+//!                                                                            the group with most is asked
+//!   segments in use                   SEGMENTS_MIN, or three times the data  groups that pin the oldest are asked
 //!                                     twice as many                          entries are refused
 //! ```
 //!
@@ -41,17 +41,16 @@ pub enum Full {
     Disk,
 }
 
-/// Who asks for room.
+/// Who requests space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// A client, through this node as leader.
+    /// A client; this node is the leader.
     Proposal,
-    /// A leader, of this node as follower.
+    /// A leader; this node is a follower.
     Leader,
 }
 
-/// Room in the log for entries that are on their way to it. Drop it once they were appended or
-/// given up.
+/// Space reserved in the log for entries in flight. Drop it once they are appended or abandoned.
 #[derive(Debug)]
 #[must_use = "the room is taken only while this lives"]
 pub struct Room {
@@ -65,7 +64,7 @@ impl Drop for Room {
     }
 }
 
-/// Memory that entries take for as long as this lives.
+/// Accounts for the memory of entries while it lives.
 #[derive(Debug)]
 pub(super) struct Held {
     gauges: Arc<Gauges>,
@@ -78,7 +77,7 @@ impl Drop for Held {
     }
 }
 
-/// What the log has done and holds.
+/// The log's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Batches written, markers and heads included.
@@ -102,7 +101,7 @@ pub struct Counts {
     pub disk_room_bytes: u64,
     /// Bytes that the disk has free, whoever may use them.
     pub disk_free_bytes: u64,
-    /// Bytes that it has in all. 0: it does not say.
+    /// Total bytes of the disk. 0: unknown.
     pub disk_total_bytes: u64,
     /// Bytes that may still be written before the log is at its bound.
     pub log_room_bytes: u64,
@@ -113,7 +112,7 @@ pub struct Counts {
 pub(super) struct Gauges {
     memory_bytes_max: u64,
     batch_overhead: u64,
-    /// What the largest entry takes.
+    /// The space that the largest entry takes.
     largest_bytes: u64,
     pub(super) batches: AtomicU64,
     pub(super) bytes: AtomicU64,
@@ -133,7 +132,7 @@ pub(super) struct Gauges {
     pub(super) sync_seconds: Histogram,
     promised_bytes: AtomicU64,
     synced: AtomicU64,
-    /// Whether the writer was asked to look at the room, and has yet to do so.
+    /// Whether a request to measure free space is pending.
     pub(super) is_asked: AtomicBool,
 }
 
@@ -184,7 +183,7 @@ impl Gauges {
         Held { gauges: Arc::clone(self), bytes }
     }
 
-    /// Returns whether memory has more entries that are on disk than it should keep.
+    /// Returns whether memory caches too many entries that are already on disk.
     pub(super) fn holds_much(&self) -> bool {
         let held_bytes = self.memory_bytes.load(Ordering::Relaxed);
         let written_bytes = held_bytes.saturating_sub(self.queued_bytes.load(Ordering::Relaxed));
@@ -220,14 +219,13 @@ impl Gauges {
         }
     }
 
-    /// Takes no entries until the room is measured again: a write has found none, on a full disk or for
-    /// another reason.
+    /// Refuses entries until space is measured again: a write has found none, on a full disk or for another reason.
     pub(super) fn close(&self, disk_is_full: bool) {
         let room = if disk_is_full { &self.disk_room_bytes } else { &self.log_room_bytes };
         room.store(0, Ordering::Relaxed);
     }
 
-    /// Takes room for `bytes` of entries, or says what is full.
+    /// Reserves space for `bytes` of entries, or says what is full.
     pub(super) fn admit(self: &Arc<Self>, origin: Origin, bytes: u64) -> Result<Room, Full> {
         let cost = bytes + self.batch_overhead;
         let promised = self.promised_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
@@ -236,8 +234,8 @@ impl Gauges {
         if self.log_room_bytes.load(Ordering::Relaxed) < ahead {
             return Err(Full::Log);
         }
-        // A node that took small entries and refused large ones would keep its leaders, and clients would
-        // see some of their writes fail while others have room for all.
+        // A node that accepted small entries and refused large ones would keep its leaderships, and clients would see
+        // some writes fail although other nodes have space for all.
         let disk_bytes = match origin {
             Origin::Proposal => ahead - cost + self.largest_bytes.max(cost),
             Origin::Leader => ahead,
@@ -245,8 +243,8 @@ impl Gauges {
         if self.disk_room_bytes.load(Ordering::Relaxed) < disk_bytes {
             return Err(Full::Disk);
         }
-        // What was written leaves the memory to what was not. Followers take a little more than leaders
-        // propose: what is proposed must find room with a majority, or it could not be committed.
+        // Written entries yield their memory to unwritten ones. Followers accept a little more than leaders propose: a
+        // proposal must fit on a quorum, or it could not be committed.
         let memory_bytes_max = match origin {
             Origin::Proposal => {
                 self.memory_bytes_max - self.memory_bytes_max / limits::LOG_FOLLOWER_PART
@@ -279,19 +277,19 @@ impl Pressure {
 /// How much of the disk the log may use, in segments.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentLimits {
-    /// Past so many, those that pin the oldest are asked to snapshot.
+    /// Above this many, the groups that pin the oldest are asked to snapshot.
     pub(super) max: usize,
     /// At so many, entries are refused.
     pub(super) bound: usize,
 }
 
 impl SegmentLimits {
-    /// Returns what a log starts with that does not know yet how large the data is.
+    /// Returns the initial limits, before the size of the data is known.
     pub(super) fn new(config: &WalConfig) -> Self {
         Self { max: config.segments_max, bound: 2 * config.segments_max }
     }
 
-    /// Follows the data, and the room on the disk, of a log that has `used` segments.
+    /// Adapts to the data size and the free disk space, for a log with `used` segments.
     pub(super) fn follow(
         &mut self,
         config: &WalConfig,
@@ -310,8 +308,8 @@ impl SegmentLimits {
             }
             None => config.segments_max,
         };
-        // Data that was deleted, and a disk that others fill, are no reason to refuse what was taken a
-        // moment ago: the log gets shorter first.
+        // Deleted data, or a disk that others fill, is no reason to refuse what was just accepted: the log shrinks
+        // first.
         if used <= 2 * self.max {
             self.bound = 2 * self.max;
         }
@@ -323,7 +321,7 @@ impl SegmentLimits {
     }
 }
 
-/// Returns who should snapshot now, of a log that has `used` segments.
+/// Returns the groups that should snapshot now, for a log with `used` segments.
 pub(super) fn pressure(
     config: &WalConfig,
     allowed: SegmentLimits,
@@ -347,11 +345,10 @@ pub(super) fn pressure(
     Pressure { due, pinning: pins.map(|(group, _)| *group).collect() }
 }
 
-/// Of groups that may hold `bound` bytes together, returns the one that holds most, if they hold more.
+/// If the groups together hold more than `bound` bytes, returns the one that holds most.
 ///
-/// Its snapshot gives back most, and those of all groups at the same time would take memory and delay
-/// writes in proportion. Where that does not help, for that group's snapshots fail, say, all that hold
-/// their share are returned.
+/// Its snapshot frees most, and snapshots of all groups at once would multiply memory use and write delays. If that
+/// does not help, say because its snapshots fail, all groups that hold their share are returned.
 fn longest(groups: &[(GroupId, u64)], bound: u64) -> Vec<GroupId> {
     let held = groups.iter().map(|(_, bytes)| bytes).sum::<u64>();
     let most = groups.iter().map(|(_, bytes)| *bytes).max();

@@ -41,7 +41,7 @@ pub(super) struct Tail {
     /// The secret of the next segment, once the closing batch has announced it.
     pub(super) announced: Option<Secret>,
     pub(super) buffer: BatchBuffer,
-    /// Whether the batch in the buffer is sealed, and still to be written: the disk had no room for it.
+    /// Whether the buffered batch is sealed but unwritten, for lack of space.
     pub(super) is_owed: bool,
 }
 
@@ -58,8 +58,8 @@ impl Tail {
 
     /// Writes a batch, in the next segment if this one has no room. Does not sync it.
     ///
-    /// After an error that passes ([`crate::disk::is_passing`]) the same call goes on where this one
-    /// stopped. `records` are those that no batch has yet.
+    /// After a transient error ([`crate::disk::is_passing`]) the same call resumes where this one stopped. `records`
+    /// are those not yet in a batch.
     pub(super) fn write(&mut self, records: &mut Vec<Record>) -> io::Result<()> {
         self.pay()?;
         if records.is_empty() {
@@ -91,8 +91,8 @@ impl Tail {
         self.live.file.bytes
     }
 
-    /// Writes an empty batch, which tells what was synced before it (invariant 6), if there is
-    /// room. Where there is none, the next head will tell.
+    /// Writes an empty batch that records what was synced before it (invariant 6), if there is room. Otherwise the next
+    /// head records that.
     pub(super) fn mark(&mut self) -> io::Result<()> {
         self.pay()?;
         if self.fits(HEADER_BYTES) { self.put(&[]) } else { Ok(()) }
@@ -102,7 +102,7 @@ impl Tail {
     pub(super) fn sync(&mut self) -> io::Result<()> {
         let began = Instant::now();
         if !Mutant::NoFsync.is_on() {
-            // Whatever it says, it is never tried again (invariant 9).
+            // Never retried, whatever the error (invariant 9).
             let synced = self.live.file.file.sync_data();
             synced.map_err(|error| io::Error::other(format!("a sync failed: {error}")))?;
         }
@@ -110,7 +110,7 @@ impl Tail {
         self.gauges.syncs.fetch_add(1, Ordering::Relaxed);
         self.synced = self.sequence;
         self.gauges.set_synced(self.synced);
-        // Every batch is synced now, so what its `first` says holds (invariant 4).
+        // Every batch is synced now, so its `first` is valid (invariant 4).
         let mut archive = archive::lock(&self.archive);
         let first = archive.first(self.segment);
         let unneeded = archive.release(first);
@@ -119,7 +119,7 @@ impl Tail {
         self.segments.take_back(unneeded, used)
     }
 
-    /// Returns whether segments are kept only because nothing was synced since they were needed.
+    /// Returns whether unneeded segments are waiting only for a sync.
     pub(super) fn retains(&self) -> bool {
         let archive = self.archive();
         let oldest = archive.live.first_key_value();
@@ -167,8 +167,8 @@ impl Tail {
         self.is_owed = true;
     }
 
-    /// Writes the batch in the buffer, unless that is done. To write it twice does no harm: the bytes are
-    /// the same, and nothing was written behind them.
+    /// Writes the buffered batch, unless that is done. Writing it twice is harmless: the bytes are the same, and
+    /// nothing was written after them.
     fn pay(&mut self) -> io::Result<()> {
         if !self.is_owed {
             return Ok(());
@@ -216,8 +216,8 @@ impl Tail {
         self.pay()
     }
 
-    /// Frees the oldest segments where only a few entries of quiet groups pin them, by writing
-    /// those groups' entries once more. Groups with more entries are made to snapshot instead.
+    /// Frees the oldest segments if only a few entries of idle groups pin them, by relocating those groups' entries.
+    /// Groups with more entries are made to snapshot instead.
     fn relieve(&mut self) -> io::Result<()> {
         let pinning: Vec<_> = {
             let archive = self.archive();
@@ -242,7 +242,7 @@ impl Tail {
         self.put(&records)
     }
 
-    /// Publishes how much room there is, and returns who should snapshot.
+    /// Publishes the free space, and returns the groups that should snapshot.
     pub(super) fn measure(&mut self) -> io::Result<Pressure> {
         let files = self.segments.ready().saturating_add(self.segments.creatable()?);
         let (groups, used, live_bytes, pressure) = {

@@ -31,20 +31,19 @@ pub struct Writer {
     /// An item that did not go with the last batch.
     held: Option<WriterRequest>,
     records: Vec<Record>,
-    /// Bytes that are written and still count as queued, until the room is measured without them.
+    /// Bytes that are written and still count as queued, until free space is measured again.
     written_bytes: usize,
     waiting: Vec<Done>,
-    /// Whether the last write found no room.
+    /// Whether the last write failed for lack of space.
     is_stuck: bool,
     pressure: watch::Sender<Pressure>,
     caches: Arc<GroupCaches>,
-    /// The changes that appended the entries which memory may have, in the order of the log. The last ones
-    /// are being written.
+    /// The changes whose entries may still be cached, in log order. The last ones are being written.
     appended: VecDeque<(GroupId, u64)>,
     pub(super) wakeup: Arc<Wakeup>,
 }
 
-/// Tells the writer's thread that a record was queued which somebody waits for.
+/// Wakes the writer's thread when a record with a waiter is queued.
 #[derive(Debug, Default)]
 pub(super) struct Wakeup {
     is_signalled: AtomicBool,
@@ -59,7 +58,7 @@ impl Wakeup {
         }
     }
 
-    /// Waits until it has rung, for `time` at most.
+    /// Waits for a wakeup, for `time` at most.
     fn wait(&self, time: Duration) {
         let began = Instant::now();
         while !self.is_signalled.load(Ordering::SeqCst)
@@ -98,13 +97,13 @@ impl Writer {
         }
     }
 
-    /// Runs in a thread of its own. A sync that fails aborts the process: nobody knows what is on disk
-    /// then, and to try again would only pretend to (invariant 9). So does a write that a broken disk
-    /// refuses; one that lacks room waits for it.
+    /// Runs in its own thread. A failed sync aborts the process: the disk's contents are then unknown, and a retry
+    /// would only appear to succeed (invariant 9). So does a write that a broken disk rejects; one that lacks space
+    /// waits for it.
     ///
     /// # Panics
     ///
-    /// If the system has no thread to give.
+    /// If the thread cannot be spawned.
     pub fn run_thread(self) -> JoinHandle<()> {
         let run = || match self.run() {
             Ok(()) => tracing::info!("the log is closed"),
@@ -131,8 +130,8 @@ impl Writer {
                     None => return self.finish(),
                 },
             };
-            // Whoever queued this is often about to queue more, and a sync costs as much for one record
-            // as for all. Where nobody else wants this processor, this returns at once.
+            // The sender is often about to queue more, and a sync costs the same for one record as for many. If no
+            // other thread wants this CPU, this returns at once.
 
             std::thread::yield_now();
 
@@ -143,7 +142,7 @@ impl Writer {
                 wait_for_room();
             }
             if self.settle()? {
-                // The marker and commit hints would each cost a write, and the next entries bring both along.
+                // The marker and commit hints would each cost a write, so both go with the next entries.
                 if drains_queue && self.held.is_none() {
                     self.wakeup.wait(limits::LOG_LINGER);
                 }
@@ -196,8 +195,7 @@ impl Writer {
         }
     }
 
-    /// Does what `item` says. A record is gathered for the next write, together with those queued behind
-    /// it.
+    /// Handles `item`. A record is gathered for the next write, together with those queued behind it.
     fn take(&mut self, item: WriterRequest) {
         match item {
             WriterRequest::Record(record, change, done) => {
@@ -214,8 +212,8 @@ impl Writer {
         }
     }
 
-    /// Writes what was gathered. Returns `false` if there is no room for it now: entries are refused
-    /// then, and the same call goes on from here.
+    /// Writes what was gathered. Returns `false` if there is no space now: entries are then refused, and the next call
+    /// resumes here.
     fn write(&mut self) -> io::Result<bool> {
         let was_stuck = self.is_stuck;
         let written = self.tail.write(&mut self.records);
@@ -271,8 +269,8 @@ impl Writer {
         bytes
     }
 
-    /// Has memory forget the oldest entries where it has more than it should. All that was taken off the
-    /// queue is in its file, so they can be read from there.
+    /// Drops the oldest cached entries while the cache is too large. Everything dequeued is in its file, so they can be
+    /// read from there.
     fn forget(&mut self) {
         while (self.tail.gauges.holds_much() || limits::LOG_APPENDS_KEPT < self.appended.len())
             && let Some((group, change)) = self.appended.pop_front()
@@ -284,10 +282,10 @@ impl Writer {
         }
     }
 
-    /// Syncs if anybody waits for it, calls back, and publishes where the log stands. Returns whether it synced.
+    /// Syncs if there are waiters, calls them back, and publishes the log's state. Returns whether it synced.
     ///
-    /// Segments that are no longer needed wait for a sync, too (invariant 4): at the bound nobody
-    /// may append, so nobody else would ever ask for one.
+    /// Unneeded segments count as waiters too (invariant 4): at the bound nothing can be appended, so nothing else
+    /// would trigger a sync.
     fn settle(&mut self) -> io::Result<bool> {
         let mut has_synced = false;
         if Mutant::AckBeforeFsync.is_on() {
@@ -313,7 +311,7 @@ impl Writer {
         if matches!(self.held, Some(WriterRequest::Record(..))) { Ok(()) } else { self.mark() }
     }
 
-    /// Tells how much room there is, and who should snapshot.
+    /// Publishes the free space, and the groups that should snapshot.
     fn publish(&mut self) -> io::Result<()> {
         let pressure = self.tail.measure()?;
         self.pressure.send_if_modified(|before| {
@@ -324,8 +322,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Prepares the next segment twice as fast as this one is written, so that it is ready in time
-    /// and the reserve is more than a promise of the disk.
+    /// Prepares the next segment twice as fast as this one is written, so that it is ready in time and the reserve is
+    /// really allocated.
     fn keep_up(&mut self) -> io::Result<()> {
         let parts = 1 + 2 * self.written_bytes / limits::SEGMENT_FILL_BYTES;
         for _ in 0..parts {
@@ -336,14 +334,14 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the log for this time: all is durable, and a marker says so.
+    /// Shuts the log down cleanly: everything is durable, and a marker records that.
     fn finish(mut self) -> io::Result<()> {
         self.tail.sync()?;
         self.mark()?;
         self.tail.sync()
     }
 
-    /// Has the log say what was synced. Where there is no room for that now, the next write begins with it.
+    /// Records in the log what was synced. If there is no space now, the next write does that first.
     fn mark(&mut self) -> io::Result<()> {
         match self.tail.mark() {
             Err(error) if is_passing(&error) => Ok(()),
@@ -359,12 +357,11 @@ fn wait_for_room() {
 
 /// One thing for the writer to do.
 pub(super) enum WriterRequest {
-    /// Write a record, the change of its group that has this number. A batch is synced if anybody waits
-    /// for it.
+    /// Write a record, with its group's change number. A batch is synced if it has a waiter.
     Record(Record, u64, Option<Done>),
-    /// Know what the newest snapshot of a group covers.
+    /// Record what the newest snapshot of a group covers.
     SnapshotCoverage(GroupId, SnapshotCoverage),
-    /// Look again how much room there is.
+    /// Measure free space again.
     Measure,
     /// Write what is queued, and stop.
     Close,

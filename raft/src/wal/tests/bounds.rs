@@ -120,10 +120,10 @@ fn one_group_after_the_other_is_asked_to_snapshot() {
         fill(1, 10..20).await;
         fill(3, 10..17).await;
         assert_eq!(due(), [group(1)]);
-        // Nobody relieves the log: whoever holds much is asked.
+        // No snapshot shortens the log, so every group that holds much is asked.
         fill(1, 20..55).await;
         assert_eq!(due(), [group(1), group(3)]);
-        // A snapshot costs what it holds, and is put off until as much was written.
+        // A snapshot is put off until the log has grown by its size.
         note(1, Some(54), 150_000).await;
         note(3, Some(16), 0).await;
         fill(1, 55..100).await;
@@ -151,10 +151,9 @@ async fn allowed(free: u64) -> u64 {
 #[test]
 fn the_log_may_grow_with_the_data_where_the_disk_has_room() {
     run(29, async {
-        // The data takes 16 segments, and the log three times as many, but for the setting. At twice that it
-        // is full.
+        // The data takes 16 segments, and the log three times as many, capped by the setting. At twice that it is full.
         assert_eq!(allowed(1_000).await, 2 * 40);
-        // Snapshots need room for twice the data. What is left beyond that the log may have.
+        // Snapshots need room for twice the data. The log may use the rest.
         assert_eq!(allowed(32 + 20).await, 2 * (20 + 1));
         assert_eq!(allowed(20).await, 2 * limits::SEGMENTS_MIN as u64);
     });
@@ -166,7 +165,7 @@ fn memory_is_bounded_and_leaders_leave_some_to_followers() {
         let config = WalConfig { segments_max: 100, memory_bytes_max: 200_000, ..SMALL };
         let disk = SimDisk::new(24);
         let node = start(&disk, 1, config).expect("it opens");
-        // The writer gets no turn, as if the disk took its time.
+        // The writer does not run, as if the disk were slow.
         let (count, done) = counter();
         let mut index = 0;
         while let Ok(_room) = node.wal.admit(3_000) {
@@ -220,7 +219,7 @@ fn a_full_disk_refuses_entries_and_takes_votes() {
         assert!(5 < index, "{index}");
         assert_eq!(node.wal.admit(1).map(drop), Err(Full::Disk), "small ones are refused as well");
         assert!(node.wal.is_disk_full());
-        // What other leaders propose is taken for as long as there is any room.
+        // Entries from other leaders are accepted while any space is left.
         while let Ok(_room) = node.wal.admit_append(3_000) {
             append(&node.group(1), vec![large(1, index, 3_000)]).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -246,7 +245,7 @@ fn a_full_disk_refuses_entries_and_takes_votes() {
     });
 }
 
-/// Without inodes, or beyond a quota, a disk seems to have room until somebody tries.
+/// Without inodes, or beyond a quota, a disk seems to have room until a file is created.
 #[test]
 fn a_disk_that_takes_no_more_files_is_full_until_it_does() {
     run(27, async {

@@ -46,7 +46,7 @@ impl Expected {
 
 type World = BTreeMap<GroupId, Expected>;
 
-/// What the log shows of each group.
+/// The visible state of each group.
 type Shown = Vec<(GroupState, Vec<LogEntry>)>;
 
 fn show(wal: &Wal) -> std::io::Result<Shown> {
@@ -96,7 +96,7 @@ impl Run {
         self.rng.random_range(0..one_in) == 0
     }
 
-    /// Starts the node, through as many crashes on the way as come, and sees what it shows.
+    /// Starts the node, retrying after crashes during startup, and reads its state.
     fn start(&mut self) -> (Node, Shown) {
         loop {
             self.boot += 1;
@@ -133,7 +133,7 @@ impl Run {
         self.term > 1
     }
 
-    /// Has the disk take nothing new for a while.
+    /// Makes the disk refuse new data for a while.
     fn refuse(&mut self) {
         let refused = [Refused::Files, Refused::Changes][self.rng.random_range(0..2)];
         self.disk.refuse(refused(Errno::NOSPC.raw_os_error()));
@@ -146,8 +146,8 @@ impl Run {
 
     fn crash(&mut self, opening: bool) {
         self.disk.refuse(Refused::Nothing);
-        // A unit that is written again with the same bytes may turn to garbage as well; that is
-        // the one thing that recovery cannot survive (see the essay).
+        // A unit that is rewritten with the same bytes may also turn to garbage; that is the one fault that recovery
+        // cannot survive (see the log's module docs).
         if self.chance(2) || opening && self.garbage {
             self.disk.kill();
         } else {

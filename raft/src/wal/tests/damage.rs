@@ -1,4 +1,4 @@
-//! What is durable must not change unseen; what was not may be torn in any way.
+//! Damage to durable data must be detected; unsynced data may be torn in any way.
 
 use super::super::batch::{BLOCK_BYTES, HEADER_BYTES, Header};
 use super::*;
@@ -65,7 +65,7 @@ fn no_flipped_bit_goes_unseen() {
                 disk.flip_bit(path, offset + byte).expect("it is there");
                 match open_again(&disk) {
                     Ok(wal) => {
-                        // Padding means nothing, nor does the last marker: all before it is there.
+                        // Padding does not matter, nor does the last marker: everything before it is intact.
                         assert!(*len <= byte || i + 1 == all.len(), "batch {i} byte {byte}");
                         assert!(is_whole(&wal), "batch {i} byte {byte}");
                         whole += 1;

@@ -214,7 +214,7 @@ fn a_failed_sync_ends_the_log_and_calls_nobody_back() {
         assert_eq!(count.load(Ordering::Relaxed), 0);
         assert_eq!(node.wal.group(group(1)).save_committed(None).await, Err(LogClosed));
         disk.kill();
-        // What the failed sync may have dropped is written again before anybody sees it.
+        // What the failed sync may have dropped is rewritten before it is visible.
         let node = start(&disk, 2, SMALL).expect("it opens");
         assert_eq!(node.group(1).all(0..9).len(), 2);
         disk.power_cut();

@@ -1,4 +1,4 @@
-//! Tests of the log, on a disk that loses what it may.
+//! Tests of the log, on a simulated disk that loses unsynced data.
 
 mod bounds;
 mod crash;

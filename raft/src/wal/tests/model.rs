@@ -1,10 +1,10 @@
 //! A model of the rules of the log, small enough to try every path.
 //!
-//! Four files of eight sectors; a batch is one or two sectors; a sector is whole, garbage or
-//! empty. The model writes, syncs, rotates and purges, and crashes anywhere, in recovery too; meanwhile
-//! somebody reads old batches back. What is found must be a prefix of what was written that holds all
-//! that was acknowledged; a log that no sector has rotted in must open; who reads must find what was there
-//! when he began; and each rule, when it is dropped, must make some path fail.
+//! Four files of eight sectors; a batch is one or two sectors; a sector is whole, garbage or empty. The model writes,
+//! syncs, rotates and purges, and crashes anywhere, in recovery too; meanwhile a reader reads old batches back. What is
+//! found must be a prefix of what was written that holds all that was acknowledged; a log that no sector has rotted in
+//! must open; a reader must find what was there when it began; and each rule, when it is dropped, must make some path
+//! fail.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
@@ -29,7 +29,7 @@ struct Rules {
     sync_before_head: bool,
     /// Recovery ends with a synced batch under the new boot.
     mark_boot: bool,
-    /// A file is not used again while somebody reads it.
+    /// A file is not reused while it has a reader.
     lend: bool,
 }
 
@@ -79,7 +79,7 @@ struct Sector {
     clean: bool,
 }
 
-/// Where choices come from: chance, or a path that is counted through.
+/// The source of choices: random, or exhaustive enumeration.
 enum Choice {
     Random(Xoshiro256PlusPlus),
     Path { taken: Vec<(u32, u32)>, at: usize },
@@ -136,11 +136,11 @@ struct Model<'a> {
     first_synced: u32,
     rotted: bool,
     dirty: bool,
-    /// The last batch that a recovery has shown. Rot up to there must never pass for a torn write.
+    /// The last batch that a recovery has exposed. Bit rot up to there must never be mistaken for a torn write.
     shown: u32,
     /// How many crashes in a row recovery may meet.
     crashes_max: u32,
-    /// The file that somebody reads, and the batches that he expects there.
+    /// The file being read, and the batches that the reader expects there.
     read: Option<(usize, Vec<usize>)>,
 }
 
@@ -243,7 +243,7 @@ impl<'a> Model<'a> {
         true
     }
 
-    /// Begins to read a segment that is needed, or ends that. Fails if the bytes are others by then.
+    /// Starts or ends a read of a live segment. Fails if the bytes have changed meanwhile.
     fn read(&mut self) -> Result<(), String> {
         if let Some((file, batches)) = self.read.take() {
             let is_there =
@@ -397,7 +397,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Dies, and perhaps takes the power along. Returns whether it does.
+    /// May crash, with or without a power cut. Returns whether it does.
     fn crashes(&mut self) -> bool {
         match self.choice.below(4) {
             0 => true,
@@ -546,7 +546,7 @@ fn random_paths_keep_the_promise() {
     }
 }
 
-/// Steps of the paths that are all tried.
+/// Depth of the exhaustive search.
 const DEPTH: u32 = 4;
 
 #[test]

@@ -1,4 +1,4 @@
-//! Old entries, read from segments that the writer frees and uses again meanwhile.
+//! Old entries, read from segments that the writer frees and reuses concurrently.
 
 use futures_util::poll;
 use rustix::io::Errno;
@@ -24,7 +24,7 @@ async fn fill(log: &GroupLog, entries: &[LogEntry]) {
     }
 }
 
-/// Writes so much of another group that all files which nobody needs are used again.
+/// Writes enough to another group that all unneeded files are reused.
 async fn use_files_again(node: &Node, from: u64) {
     for index in from..from + 200 {
         append(&node.group(2), vec![large(1, index, 3_000)]).await;
@@ -118,7 +118,7 @@ fn what_is_purged_or_cut_while_it_is_read_is_not_returned() {
     });
 }
 
-/// One batch may hold entries, their truncation and others in their place, or a later one these.
+/// A batch may hold entries, their truncation and their replacements; or the replacements come in a later one.
 #[test]
 fn of_entries_with_one_index_the_last_is_found() {
     run(34, async {
@@ -143,7 +143,7 @@ fn of_entries_with_one_index_the_last_is_found() {
     });
 }
 
-/// To free a segment entries are written once more, and a full disk may not take them for long.
+/// Freeing a segment relocates entries, and a full disk may delay that write for long.
 #[test]
 fn entries_are_found_while_they_cannot_be_moved() {
     run(35, async {
@@ -169,7 +169,7 @@ fn what_has_rotted_since_it_was_written_is_not_returned() {
         let disk = SimDisk::new(36);
         let node = start(&disk, 1, FORGETFUL).expect("it opens");
         fill(&node.group(1), &texts(1, 0..9)).await;
-        // Behind the head and a batch for each entry and its marker.
+        // After the head and a batch for each entry and its marker.
         disk.flip_bit(&files(&disk)[0], 7 * 4096 + 600).expect("it is there");
         assert_eq!(node.group(1).all(0..3), texts(1, 0..3));
         let refused = node.group(1).read(0..9).expect_err("an entry is damaged");
