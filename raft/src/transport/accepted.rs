@@ -44,7 +44,7 @@ pub(super) async fn listen(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Once is enough: without a descriptor it fails until another connection ends.
+                // Log only once: without a free descriptor, accept fails until another connection ends.
                 if !was_refused {
                     tracing::warn!(%error, "peers cannot be accepted; it is tried again and again");
                 }
@@ -66,11 +66,11 @@ pub(super) async fn listen(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
 
 /// Waits until the transport closes.
 async fn told(closing: &mut watch::Receiver<bool>) {
-    // It fails if the transport is gone, which tells the same.
+    // An error means that the transport was dropped, which is equivalent.
     closing.wait_for(|closing| *closing).await.ok();
 }
 
-/// Shakes hands and answers, until the connection ends.
+/// Runs the handshake and serves requests until the connection ends.
 async fn answer(
     inner: Arc<Inner>,
     mut stream: Stream,
@@ -105,15 +105,15 @@ async fn answer(
     report(&inner, node, &Address(from), &end, is_news);
 }
 
-/// Traces that a caller got no further than the handshake.
+/// Logs that a caller did not get past the handshake.
 fn turned_away(inner: &Inner, from: &str, end: &End) {
     match end {
-        // A probe of the port, or a caller that found the node elsewhere meanwhile.
+        // A port probe, or a caller that has reached the node at another address.
         End::Lost(_) | End::Answered => tracing::debug!(from, %end, "no handshake"),
         End::Told(..) | End::Closing(_) if !inner.is_news(from, end) => {
             tracing::debug!(from, %end, "handshake failed again");
         }
-        // While a cluster is founded its nodes do not all know each other yet.
+        // During bootstrap the nodes do not all know each other yet.
         End::Closing(Refusal { code: Code::Stranger | Code::WrongCluster, .. }) => {
             tracing::info!(from, %end, "not accepted yet");
         }
@@ -121,13 +121,13 @@ fn turned_away(inner: &Inner, from: &str, end: &End) {
     }
 }
 
-/// Has the caller present and prove itself, and answers it, or refuses it.
+/// Identifies and authenticates the caller, then accepts or rejects it.
 async fn shake(inner: &Inner, stream: &mut Stream) -> Result<Hello, End> {
     let mut caller = Caller::new(&inner.token, stream);
     let hello = match caller.greet(&*inner.net).await {
         Ok(hello) => hello,
         Err(End::Closing(refusal)) => {
-            // A stranger, as far as anyone knows: it is told why, and nothing else.
+            // Unauthenticated, so it learns the reason and nothing else.
             let refusing = RefusalMessage { member: None, refusal: refusal.clone() };
             handshake::send(&mut stream.writer, &Message::Refusal(refusing)).await?;
             return Err(closed(stream, refusal).await);
@@ -150,7 +150,7 @@ async fn shake(inner: &Inner, stream: &mut Stream) -> Result<Hello, End> {
     }
 }
 
-/// Hangs up on a caller that was refused, once it has heard why.
+/// Closes a rejected caller's connection, once it has received the reason.
 async fn closed(stream: &mut Stream, refusal: Refusal) -> End {
     let mut reader = FrameReader::new(&mut stream.reader);
     drop(timeout(GOODBYE_TIMEOUT, hang_up(&mut stream.writer, &mut reader)).await);
@@ -160,7 +160,7 @@ async fn closed(stream: &mut Stream, refusal: Refusal) -> End {
 fn judge_caller(inner: &Inner, own: &handshake::PeerInfo, hello: &Hello) -> Result<(), Refusal> {
     let node = hello.presented.member.map(|member| member.node);
     let known = node.is_some_and(|node| inner.known(node).is_some());
-    // Who is told nothing of what changes must listen to those who know, as Raft has it.
+    // A node with a stale map must accept members that it does not know yet, as Raft requires.
     let is_news = node.is_some_and(|node| (inner.callbacks.is_news)(node));
     if hello.purpose != Purpose::Bootstrap
         && hello.presented.member.map(|member| member.cluster)
@@ -176,7 +176,7 @@ fn judge_caller(inner: &Inner, own: &handshake::PeerInfo, hello: &Hello) -> Resu
     }
 }
 
-/// Who is at the other end, and why.
+/// The remote node, and the purpose of its connection.
 struct RemoteEnd {
     node: NodeId,
     member: Option<Member>,
@@ -191,7 +191,7 @@ async fn serve(
     about: RemoteEnd,
     stream: Stream,
 ) -> End {
-    // A caller without a name is nobody's successor, so nothing ever changes for it.
+    // A caller without a node id cannot be superseded, so this never changes.
     let nobody = watch::Sender::default();
     let newest = known.map_or_else(|| nobody.subscribe(), |known| known.newest.subscribe());
     let mut answering = InboundConnection {
@@ -217,7 +217,7 @@ async fn serve(
 
 type Answer = Result<Bytes, Refused>;
 
-/// A request that was carried out, or refused.
+/// A request that was executed or rejected.
 struct Done {
     group: GroupId,
     correlation: u64,
@@ -226,7 +226,7 @@ struct Done {
     answer: Answer,
 }
 
-/// A connection on which this end answers.
+/// A connection on which this node serves requests.
 struct InboundConnection<'a> {
     inner: &'a Arc<Inner>,
     known: Option<&'a PeerState>,
@@ -234,7 +234,7 @@ struct InboundConnection<'a> {
     newest: watch::Receiver<Newest>,
     reader: FrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: Outgoing,
-    /// Requests whose answer is not ready yet.
+    /// Requests in progress.
     running: FuturesUnordered<BoxFuture<'static, Done>>,
     /// Bytes of their bodies.
     running_bytes: usize,
@@ -243,12 +243,12 @@ struct InboundConnection<'a> {
     hearing: Receiving,
 }
 
-/// How far an answering end is with the requests of the other.
+/// The receive state of an inbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Receiving {
     /// More may come.
     Open,
-    /// The other end was asked to send no more: what is on its way is the last.
+    /// The peer was asked to stop sending: the requests in flight are the last.
     Last,
     /// All have come.
     Done,
@@ -277,7 +277,7 @@ impl InboundConnection<'_> {
                 () = told(&mut self.closing), if self.hearing == Receiving::Open => self.go_away(),
                 written = self.outgoing.flush(writer), if !self.outgoing.is_empty() => written?,
                 Some(done) = self.running.next() => {
-                    // Others are often about to be ready, and a write costs as much for one as for all.
+                    // Other responses are often almost ready, and one write costs the same for all.
                     tokio::task::yield_now().await;
                     self.finish(done);
                 }
@@ -286,14 +286,14 @@ impl InboundConnection<'_> {
         }
     }
 
-    /// Whether another request may be taken on. While not, the other end's queue fills instead.
+    /// Whether another request may start. If not, the peer's queue fills instead (back-pressure).
     fn has_room(&self) -> bool {
         self.running.len() < limits::FRAMES_INFLIGHT_MAX
             && self.running_bytes < limits::SEND_QUEUE_BYTES_MAX
             && self.outgoing.bytes() < limits::SEND_QUEUE_BYTES_MAX
     }
 
-    /// Asks the other end to ask no more.
+    /// Asks the peer to stop sending requests.
     fn go_away(&mut self) {
         self.hearing = Receiving::Last;
         let (group, body) = (GroupId::default(), Bytes::new());
@@ -313,7 +313,7 @@ impl InboundConnection<'_> {
         Ok(())
     }
 
-    /// Starts the next request that has arrived whole; returns whether there was one.
+    /// Starts the next fully received request; returns whether there was one.
     async fn start_next(&mut self) -> Result<bool, End> {
         let Some(frame) = self.reader.next()? else { return Ok(false) };
         let Frame { kind, group, correlation, body } = frame;
@@ -341,9 +341,8 @@ impl InboundConnection<'_> {
         let bytes = body.len();
         let incoming = Incoming { from: self.about.node, kind, group, body };
         let mut handling = (self.inner.callbacks.handle)(incoming);
-        // Polled once at once, so that what it enqueues is enqueued in the order of arrival. Without
-        // tokio's budget: when a burst has used it up, channels that have room say that they have
-        // none, and what then waits together goes on in any order.
+        // Poll once immediately, so that what it enqueues keeps the order of arrival. Bypass tokio's budget: once a
+        // burst exhausts it, channels with capacity report none, and the waiting requests then resume in any order.
         match futures_util::poll!(unconstrained(&mut handling)) {
             Poll::Ready(answer) => self.push(group, correlation, answer),
             Poll::Pending => {
@@ -376,7 +375,7 @@ impl InboundConnection<'_> {
         Ok((self.inner.callbacks.make_exchange)().encode())
     }
 
-    /// Queues an answer, and with it those that are ready by now.
+    /// Queues a response, and any others that are ready.
     fn finish(&mut self, done: Done) {
         let mut next = Some(done);
         while let Some(done) = next {

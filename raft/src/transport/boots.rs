@@ -1,8 +1,7 @@
-//! The starts of a node on its data directory, as a chain that a copy cannot continue unnoticed.
+//! The boots of a node on its data directory, as a hash chain that detects copied directories.
 //!
-//! Each start adds a pair of its number and a random nonce. Of two directories that were once one,
-//! each draws nonces of its own, so from the first start apart their lists differ for ever. A
-//! hash runs over all pairs, also those that are no longer kept:
+//! Each boot adds a pair of its number and a random nonce. Copies of a directory draw their own nonces, so their lists
+//! differ for ever from the first separate boot. The hash covers all pairs, including those no longer kept:
 //!
 //! ```text
 //! hash(0) = directory id
@@ -17,7 +16,7 @@ use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use crate::limits::BOOTS_KEPT_MAX;
 use crate::types::{Boot, DirectoryId};
 
-/// One start of a node.
+/// One boot of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Start {
     /// Its number.
@@ -26,7 +25,7 @@ pub struct Start {
     pub nonce: u64,
 }
 
-/// The starts of a node: the last [`BOOTS_KEPT_MAX`], and the hash of those before.
+/// The boots of a node: the last [`BOOTS_KEPT_MAX`], and the hash of those before.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Boots {
     /// The chain's hash before the first pair kept.
@@ -35,7 +34,7 @@ pub struct Boots {
     kept: VecDeque<Start>,
 }
 
-/// What a list of starts says of one pair.
+/// The result of looking up a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     /// It is in the list.
@@ -44,17 +43,17 @@ pub enum Found {
     Other,
     /// The list ends before it.
     Later,
-    /// It is older than all pairs kept, so nothing can be said.
+    /// It is older than all pairs kept, so the result is unknown.
     Forgotten,
 }
 
 impl Boots {
-    /// Returns the list after the first start in `directory`.
+    /// Returns the list after the first boot in `directory`.
     pub fn first(directory: DirectoryId, nonce: u64) -> Self {
         Self { base: directory.0, kept: VecDeque::from([Start { boot: Boot(1), nonce }]) }
     }
 
-    /// Adds the next start.
+    /// Adds the next boot.
     pub fn add(&mut self, nonce: u64) {
         let boot = Boot(self.last().boot.0 + 1);
         self.kept.push_back(Start { boot, nonce });
@@ -64,12 +63,12 @@ impl Boots {
         }
     }
 
-    /// Returns the last start.
+    /// Returns the last boot.
     pub fn last(&self) -> Start {
         *self.kept.back().expect("a list of starts has at least one")
     }
 
-    /// Returns the hash over all starts.
+    /// Returns the hash over all boots.
     pub fn hash(&self) -> u128 {
         self.kept.iter().fold(self.base, |hash, start| link(hash, *start))
     }

@@ -18,10 +18,9 @@ pub struct Claim {
     pub node: NodeId,
     /// All nodes of the cluster, by id.
     pub nodes: Vec<(NodeId, Address)>,
-    /// How many shards besides the meta shard it is to have. 0: it has them already, and the node
-    /// joins.
+    /// The number of shards besides the meta shard. 0: the cluster exists already, and the node joins it.
     pub shards: u32,
-    /// How many replicas each of them.
+    /// Replicas per shard.
     pub replicas: u32,
 }
 
@@ -34,21 +33,21 @@ pub struct Release {
 
 /// The answer to a claim or a release: `2 | 0`, or `2 | 1 | why text`, or `2 | 2 | why text`.
 ///
-/// A node that cannot tell, or not yet, whether it holds a claim gives none of these: it refuses the
-/// request as such, and the asker must take it that it may hold one.
+/// A node that cannot tell, or not yet, whether it holds a claim rejects the request instead, and the sender must
+/// assume that it may hold one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is done and durable, now or by an earlier request alike.
+    /// Done and durable, now or by an identical earlier request.
     Done,
-    /// It is not done and will not be. A claim of that cluster that is held stays held.
+    /// Not done, and never will be. An existing claim of that cluster remains.
     Refused(String),
-    /// The node is another cluster's, so it holds no claim of this one.
+    /// The node belongs to another cluster, so it holds no claim of this one.
     Taken(String),
 }
 
 impl Claim {
-    /// Whether both have the same node join a cluster that is there already. The nodes that it is told
-    /// are those of the moment, and may differ each time.
+    /// Whether both claims add the same node to an existing cluster. The node list is current at the time of each
+    /// claim, so it may differ.
     pub fn is_joined_by(&self, other: &Self) -> bool {
         let joins = |claim: &Self| claim.shards == 0;
         joins(self) && joins(other) && (self.cluster, self.node) == (other.cluster, other.node)

@@ -1,9 +1,8 @@
 //! Connecting to a node that may have several addresses.
 //!
-//! A node has an address in the cluster's list, and may have said another since; either can be a name, and a
-//! name can have several addresses, of which some are out of date or lead to other nodes. All are dialled at
-//! the same time. Handshakes run one at a time, because an acceptor keeps only the newer of two
-//! connections:
+//! A node has an address in the cluster's list, and may have advertised another since; either can be a name, and a name
+//! can have several addresses, of which some are out of date or lead to other nodes. All are dialled at the same time.
+//! Handshakes run one at a time, because an acceptor keeps only the newer of two connections:
 //!
 //! ```text
 //!   db1.example:7401 --+--> 10.0.0.4:7401   hangs
@@ -28,25 +27,25 @@ use crate::limits;
 use crate::net::{Address, Stream};
 use crate::types::Boot;
 
-/// A stream whose other end is known.
+/// A stream to an authenticated peer.
 pub(super) struct Connection {
     pub(super) stream: Stream,
     pub(super) member: Option<Member>,
-    /// The process at the other end.
+    /// The boot of the peer's process.
     pub(super) boot: Boot,
     /// Where it was dialled.
     pub(super) address: Address,
 }
 
-/// Nobody was reached.
+/// No address led to the peer.
 pub(super) struct ConnectError {
-    /// Where most came of it.
+    /// The address with the most informative failure.
     pub(super) address: Address,
-    /// What that was.
+    /// That failure.
     pub(super) end: End,
 }
 
-/// Connects to a peer and shakes hands.
+/// Connects to a peer and runs the handshake.
 pub(super) async fn connect(
     inner: &Inner,
     known: &PeerState,
@@ -71,7 +70,7 @@ pub(super) async fn connect(
     Ok(connection)
 }
 
-/// Connects to whoever is first found at one of `addresses`, presents this node, and passes judgement.
+/// Connects to the first node that responds at one of `addresses`, runs the handshake, and validates it.
 pub(super) async fn reach(
     inner: &Inner,
     addresses: &[Address],
@@ -128,7 +127,7 @@ fn late(address: &Address) -> End {
     io::Error::new(io::ErrorKind::TimedOut, format!("no handshake with {address}")).into()
 }
 
-/// Shakes hands over a new stream.
+/// Runs the handshake on a new stream.
 async fn greet(
     inner: &Inner,
     mut stream: Stream,
@@ -144,7 +143,7 @@ async fn greet(
         Err(End::Closing(refusal)) if refusal.code == Code::Token => refusal,
         Err(end) => return Err(end),
     };
-    // The other end is told why, if it listens.
+    // Send the reason to the peer, best effort.
     let mut reader = FrameReader::new(&mut stream.reader);
     say_goodbye(Outgoing::default(), &mut stream.writer, &mut reader, &refusal).await;
     Err(End::Closing(refusal))

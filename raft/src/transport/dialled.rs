@@ -22,19 +22,19 @@ use crate::net::Address;
 use crate::runtime::{self, watch};
 use crate::types::{Boot, GroupId, NodeId};
 
-/// How long an end that closes a connection tries to say why.
+/// Timeout for sending the reason when closing a connection.
 pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection ended, or was not made.
 #[derive(Debug)]
 pub(super) enum End {
-    /// The stream broke, or never came to be.
+    /// The stream broke, or was never established.
     Lost(io::Error),
-    /// The other end said why it closes. `Some`: it is the member that was meant.
+    /// The peer sent its reason for closing. `Some`: it is the intended member.
     Told(Refusal, Option<Member>),
     /// This end closes.
     Closing(Refusal),
-    /// The acceptor is about to stop, and everything that was asked has been answered.
+    /// The acceptor is about to stop, and has answered all requests.
     Answered,
 }
 
@@ -50,7 +50,7 @@ impl fmt::Display for End {
 }
 
 impl End {
-    /// Returns how much it says of a node that may be at several addresses.
+    /// Ranks how informative this is, for a node with several addresses.
     pub(super) fn weight(&self) -> u8 {
         match self {
             Self::Lost(_) | Self::Answered => 0,
@@ -105,7 +105,7 @@ pub(super) async fn keep(inner: Arc<Inner>, known: Arc<PeerState>) {
                 if let End::Lost(_) = &end {
                     (inner.callbacks.lost)(known.node);
                 }
-                // Whoever asks how it is must not wait until another try has failed.
+                // Report the loss now, not only after the next attempt fails.
                 known.missed_at(&address, &end);
                 (address, end, true)
             }
@@ -121,13 +121,13 @@ pub(super) async fn keep(inner: Arc<Inner>, known: Arc<PeerState>) {
     }
 }
 
-/// Returns how long to wait before the next try: doubling, within bounds, half of it by chance.
+/// Returns the delay before the next attempt: bounded exponential backoff, half of it jitter.
 fn pause(try_number: u32) -> Duration {
     let longest = limits::REDIAL_MIN.saturating_mul(1 << try_number.min(16));
     longest.min(limits::REDIAL_MAX).mul_f64(runtime::random().random_range(0.5..1.0))
 }
 
-/// Traces the end of a connection with `address`, and stops the node where a peer says that it must.
+/// Logs the end of a connection to `address`, and stops the node if a peer demands it.
 pub(super) fn report(inner: &Inner, peer: NodeId, address: &Address, end: &End, is_news: bool) {
     match end {
         End::Lost(error) => tracing::debug!(%peer, %address, %error, "no connection"),
@@ -136,7 +136,7 @@ pub(super) fn report(inner: &Inner, peer: NodeId, address: &Address, end: &End, 
         End::Told(..) | End::Closing(_) if !is_news => {
             tracing::debug!(%peer, %address, %end, "connection refused again");
         }
-        // While a cluster is founded its nodes do not all know each other yet.
+        // During bootstrap the nodes do not all know each other yet.
         End::Told(Refusal { code: Code::Stranger | Code::WrongCluster, .. }, _) => {
             tracing::info!(%peer, %address, %end, "not accepted yet");
         }
@@ -146,7 +146,7 @@ pub(super) fn report(inner: &Inner, peer: NodeId, address: &Address, end: &End, 
     }
 }
 
-/// Sends what is left to send, and then why the connection ends.
+/// Flushes pending bytes, then sends the reason for closing.
 pub(super) async fn say_goodbye<W, R>(
     mut outgoing: Outgoing,
     writer: &mut W,
@@ -166,8 +166,8 @@ pub(super) async fn say_goodbye<W, R>(
     drop(timeout(GOODBYE_TIMEOUT, steps).await);
 }
 
-/// Says that nothing follows, and reads until the other end agrees. A socket that closes with
-/// unread bytes takes back what it has sent, and with it the reason.
+/// Shuts down the write side, and reads until the peer closes too. Closing a socket with unread bytes discards what it
+/// has sent, including the reason.
 pub(super) async fn hang_up<W, R>(writer: &mut W, reader: &mut FrameReader<R>) -> io::Result<()>
 where
     W: AsyncWrite + Unpin,
@@ -180,7 +180,7 @@ where
     }
 }
 
-/// Sends what is asked and hands out what is answered, until the connection ends.
+/// Sends requests and delivers responses, until the connection ends.
 pub(super) async fn serve(
     inner: &Inner,
     known: &PeerState,
@@ -210,7 +210,7 @@ pub(super) async fn serve(
     end
 }
 
-/// A connection on which this end asks.
+/// A connection on which this node sends requests.
 struct OutboundConnection<'a> {
     inner: &'a Inner,
     known: &'a PeerState,
@@ -221,14 +221,14 @@ struct OutboundConnection<'a> {
     reader: FrameReader<Box<dyn AsyncRead + Send + Unpin>>,
     outgoing: Outgoing,
     heard: Instant,
-    /// The answer to the last exchange, until it comes.
+    /// The pending response to the last exchange.
     exchange: Option<Waiting>,
-    /// When that was asked for.
+    /// When that exchange was sent.
     exchange_asked: Instant,
     sending: Sending,
 }
 
-/// How far an asking end is with its requests.
+/// The send state of an outbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Sending {
     /// More may come.
@@ -239,7 +239,7 @@ enum Sending {
     Done,
 }
 
-/// There is no way to end but for a reason.
+/// The loop only ends with an error.
 type Never = std::convert::Infallible;
 
 impl OutboundConnection<'_> {
@@ -305,7 +305,7 @@ impl OutboundConnection<'_> {
         let body = (self.inner.callbacks.make_exchange)().encode();
         let asked = self.link.request(Kind::Exchange, GroupId::default(), body);
         (self.exchange, self.exchange_asked) = (asked.ok(), Instant::now());
-        // Nothing depends on the answer, which may be that this is no request there.
+        // The response is ignored: the peer may not know this kind of request.
         let seen = exchange::encode_addresses(&self.inner.sightings(self.known.node));
         drop(self.link.request(Kind::Sightings, GroupId::default(), seen));
     }
@@ -324,12 +324,12 @@ impl OutboundConnection<'_> {
     }
 }
 
-/// Whether the other end has said all it had to say.
+/// Whether the peer has closed its side of the stream.
 pub(super) fn is_end(read: &io::Result<()>) -> bool {
     read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof)
 }
 
-/// Waits for the answer to an exchange, for ever if there is none under way.
+/// Waits for the response to an exchange, for ever if none is in flight.
 async fn answered(exchange: &mut Option<Waiting>) -> Option<bytes::Bytes> {
     match exchange {
         Some(waiting) => waiting.await.ok(),
@@ -337,7 +337,7 @@ async fn answered(exchange: &mut Option<Waiting>) -> Option<bytes::Bytes> {
     }
 }
 
-/// Refuses to go on with a process whose successor was seen, and with a node that has left.
+/// Rejects a process that a newer boot has superseded, and a node that has left.
 pub(super) fn check_newest(boot: Boot, newest: Newest) -> Result<(), End> {
     if newest.gone {
         let text = "this node is no longer in the cluster's list";
@@ -351,7 +351,7 @@ pub(super) fn check_newest(boot: Boot, newest: Newest) -> Result<(), End> {
     Ok(())
 }
 
-/// Gives up on a peer that says nothing.
+/// Gives up on a silent peer.
 pub(super) fn silent(node: NodeId) -> End {
     let text = format!("{node} was silent for {} s", limits::PEER_SILENCE_MAX.as_secs());
     End::Closing(Refusal::new(Code::Silent, text))

@@ -1,5 +1,5 @@
-//! What two nodes tell each other once a second: who they are, what is durable, what time it is,
-//! how their disks and replicas do, and what bears on who should lead.
+//! The status that two nodes exchange once a second: identity, durable log position, time, the health of disks and
+//! replicas, and the inputs of leader balancing.
 //!
 //! # Addresses
 //!
@@ -29,12 +29,12 @@ const VERSION: u8 = 3;
 /// Most replicas of a node: one of each shard.
 const REPLICAS_MAX: usize = limits::SHARDS_MAX as usize + 1;
 
-/// The body of an exchange and of its answer.
+/// The body of an exchange and of its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exchange {
-    /// The hash over all starts of the sender's directory.
+    /// The hash over all boots of the sender's directory.
     pub hash: u128,
-    /// The last of them: the sender.
+    /// The last of them: the sender's process.
     pub start: Start,
     /// The last durable sequence of its log.
     pub synced: Sequence,
@@ -42,27 +42,27 @@ pub struct Exchange {
     pub wall_ms: u64,
     /// Bytes that can still be written to the disk that holds its data. See `disk_total_bytes`.
     pub disk_free_bytes: u64,
-    /// Bytes that this disk holds in all. 0: it does not say.
+    /// Total bytes of this disk. 0: unknown.
     pub disk_total_bytes: u64,
-    /// The replicas that it keeps, or should.
+    /// The replicas that it hosts, or should host.
     pub replicas: Vec<ReplicaFacts>,
     /// Whether it can be asked to lead.
     pub standing: Eligibility,
-    /// The transfers that it knows of, from the last minutes.
+    /// The recent leadership transfers that it knows of, from the last minutes.
     pub moves: Vec<LeaderTransfer>,
 }
 
-/// What a node tells of a replica that it keeps.
+/// A node's report on one of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaFacts {
     /// Its group.
     pub group: GroupId,
     /// Which replica of it.
     pub replica: ReplicaId,
-    /// What it is there.
+    /// Its role in the group.
     pub role: Role,
-    /// Whether it leads and a majority has confirmed that lately: a leader that has lost its
-    /// majority remains one in its own eyes.
+    /// Whether it leads and a quorum has recently confirmed that: a leader that has lost its quorum still considers
+    /// itself the leader.
     pub leads: bool,
     /// The current time of the group's log, where it is known.
     pub log_time: Option<LogTime>,
@@ -70,12 +70,11 @@ pub struct ReplicaFacts {
     pub last: Option<u64>,
     /// The index of the last entry that it has applied.
     pub applied: Option<u64>,
-    /// Bytes that its state counts.
+    /// Accounted bytes of its state.
     pub bytes: u64,
     /// Keys in its state, expired ones that are still to be removed included.
     pub keys: u64,
-    /// The replicas that lack entries of its log, and how many, as far as they have said. Only a
-    /// leader knows.
+    /// The lagging replicas, with the number of entries that each lacks as last reported. Only a leader knows.
     pub behind: Vec<(ReplicaId, u64)>,
 }
 
@@ -92,27 +91,27 @@ pub enum Eligibility {
     DiskFull = 2,
 }
 
-/// A transfer of leadership that was asked for. A new leader must know of those before its time:
-/// how often a shard moves is bounded, and what an operator chose stands for a while.
+/// A requested leadership transfer. A new leader must know of earlier ones: transfers of a shard are rate-limited, and
+/// an operator's choice holds for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderTransfer {
     /// Which group.
     pub group: GroupId,
-    /// Who was to lead.
+    /// The intended leader.
     pub to: NodeId,
     /// The number of the term in which the old leader was asked.
     pub term: u64,
-    /// Who wanted it.
+    /// Who requested it.
     pub cause: TransferCause,
     /// How long ago.
     pub age_ms: u32,
 }
 
-/// Who wants a transfer. The numbers are on the wire.
+/// Who requests a transfer. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum TransferCause {
-    /// The order in which the shard's nodes are preferred.
+    /// The shard's leader preference order.
     Preference = 0,
     /// An operator.
     Operator = 1,
@@ -147,12 +146,12 @@ impl Exchange {
 
 const ADDRESSES_VERSION: u8 = 1;
 
-/// Where a node was seen.
+/// A gossiped address of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenAddress {
     /// Which one.
     pub node: NodeId,
-    /// The start of it that said so.
+    /// The boot that advertised it.
     pub boot: Boot,
     /// Where its peers reach it.
     pub address: Address,

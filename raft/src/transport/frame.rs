@@ -6,8 +6,8 @@
 //! | u32    | u8   | u64     | u64         |      |
 //! ```
 //!
-//! `length` counts what follows it. `group` is [`GroupId::to_bits`], 0 where a frame concerns no
-//! group. The dialler numbers its requests; an answer carries its request's number.
+//! `length` counts what follows it. `group` is [`GroupId::to_bits`], 0 where a frame concerns no group. The dialler
+//! numbers its requests; a response carries its request's number.
 //!
 //! | kind     | from     | body                                                     |
 //! |----------|----------|----------------------------------------------------------|
@@ -15,9 +15,9 @@
 //! | 128      | acceptor | the answer                                               |
 //! | 129      | acceptor | a refusal: reason `u8`, text                             |
 //! | 130      | either   | goodbye: why the connection ends, see [`super::refusal`] |
-//! | 131      | acceptor | go away: ask no more; what was asked is still answered   |
+//! | 131      | acceptor | go away: send no more requests; earlier ones complete    |
 //!
-//! Frames on their way into a stream, as few writes as it takes.
+//! Outgoing frames are coalesced into as few writes as possible.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -34,7 +34,7 @@ pub const HEAD_BYTES: usize = 21;
 /// Most bytes of a frame's body.
 pub const BODY_BYTES_MAX: usize = limits::FRAME_BYTES_MAX - HEAD_BYTES;
 
-/// The kind of an answer.
+/// The kind of a response.
 pub(super) const ANSWER: u8 = 128;
 /// The kind of a refusal.
 pub(super) const REFUSED: u8 = 129;
@@ -43,10 +43,10 @@ pub(super) const GOODBYE: u8 = 130;
 /// The kind by which an acceptor that is about to stop asks for no more requests.
 pub(super) const GO_AWAY: u8 = 131;
 
-/// Bodies up to this size leave the receive buffer by copy: an entry that stays in memory must not
-/// keep the frames alive that happened to arrive with it.
+/// Bodies up to this size are copied out of the receive buffer: an entry that stays in memory must not pin the frames
+/// that arrived with it.
 const COPIED_BYTES_MAX: usize = 16 << 10;
-/// The least room that a read is given.
+/// Minimum buffer space for a read.
 const READ_BYTES: usize = 64 << 10;
 
 /// What a request asks for. The numbers are on the wire.
@@ -61,36 +61,36 @@ pub enum Kind {
     PreVote = 3,
     /// Raft: campaign now.
     TransferLeader = 4,
-    /// A snapshot is about to come.
+    /// Starts a snapshot transfer.
     SnapshotBegin = 5,
     /// A chunk of that snapshot.
     SnapshotChunk = 6,
     /// The snapshot is complete: install it.
     SnapshotFinish = 7,
-    /// Which snapshot is there? From a replica that has lost its own.
+    /// Asks for a snapshot's manifest. From a replica that has lost its own.
     SnapshotManifest = 8,
-    /// A chunk of that snapshot, please.
+    /// Asks for a chunk of that snapshot.
     SnapshotPull = 9,
-    /// A client's request for a shard that is led there.
+    /// A client request, forwarded to the shard's leader.
     Forward = 16,
     /// Is this still the leader of these groups?
     Confirm = 17,
-    /// Confirm that you lead, and say up to where the log is applied.
+    /// Confirm leadership, and return the read index.
     ReadIndex = 18,
-    /// Have that node lead this group.
+    /// Transfer this group's leadership to that node.
     Transfer = 19,
-    /// Clocks, boots and sequences, once a second. The transport's own.
+    /// Clocks, boots and sequences, once a second. Handled by the transport.
     Exchange = 32,
-    /// Where peers were seen, once a second. The transport's own; nodes that do not know it refuse it, and
-    /// talk on.
+    /// Peer addresses, once a second. Handled by the transport; nodes that do not know it reject it and keep the
+    /// connection.
     Sightings = 36,
-    /// Note that your data needs this release. From the leader of the meta shard, to nodes that run it.
+    /// Record that your data needs this release. From the leader of the meta shard, to nodes that run it.
     Need = 37,
     /// Messages for subscribers there.
     Publish = 38,
-    /// Who listens to what?
+    /// Asks for the node's subscriptions.
     Listeners = 39,
-    /// Let this group grow by so many bytes at most, or shrink. From a node that is half full, to the leader.
+    /// Limit this group's growth to this many bytes, or shrink it. From a node that is half full, to the leader.
     Room = 40,
     /// Recent events of this group, for watches.
     History = 41,
@@ -139,13 +139,13 @@ impl Kind {
     }
 }
 
-/// The other end did not do what it was asked, and will not.
+/// The peer did not execute the request, and will not.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Refused {
-    /// Why, for programs.
+    /// The machine-readable reason.
     pub reason: Reason,
-    /// Why, for people.
+    /// The human-readable reason.
     pub text: String,
 }
 
@@ -153,15 +153,15 @@ pub struct Refused {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Reason {
-    /// A kind of request that the other end does not know, or not on this connection.
+    /// The peer does not know this kind of request, or not on this connection.
     UnknownKind = 1,
     /// A body that it cannot read.
     Malformed = 2,
-    /// It keeps no such replica.
+    /// It hosts no such replica.
     NoReplica = 3,
     /// It must not do this yet.
     NotNow = 4,
-    /// It has too much to do.
+    /// It is overloaded.
     Overloaded = 5,
     /// The replica there has stopped.
     Halted = 6,
@@ -236,7 +236,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { reader, buffer: BytesMut::new() }
     }
 
-    /// Reads some bytes, enough or not for a frame. Nothing is lost if it is dropped half way.
+    /// Reads some bytes, not necessarily a whole frame. Cancel-safe.
     pub(super) async fn fill(&mut self) -> io::Result<()> {
         self.buffer.reserve(READ_BYTES);
         match self.reader.read_buf(&mut self.buffer).await? {
@@ -245,7 +245,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Whether all that was read has been taken.
+    /// Whether all buffered bytes have been consumed.
     pub(super) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
@@ -255,7 +255,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.buffer.clear();
     }
 
-    /// Takes the next frame that has arrived whole.
+    /// Takes the next complete frame.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, DecodeError> {
         let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
         let (len, kind, group, correlation): (u32, _, _, _) = Decode::from_bytes(&head[..])?;
@@ -286,14 +286,14 @@ const SLICES_MAX: usize = 128;
 /// Up to so many bytes, frames are copied together: one plain write costs the system less than a vectored one.
 const JOINED_BYTES_MAX: usize = 8 << 10;
 
-/// Bytes that wait for a stream to take them.
+/// Bytes waiting to be written to a stream.
 #[derive(Default)]
 pub(super) struct Outgoing {
     chunks: VecDeque<Bytes>,
     /// What follows the chunks: heads, and small bodies.
     tail: BytesMut,
     bytes: usize,
-    /// Whether any wait, here or in the stream: TLS takes more than its socket does.
+    /// Whether any are buffered, here or in the stream: TLS accepts more than its socket does.
     is_unflushed: bool,
 }
 
@@ -318,7 +318,7 @@ impl Outgoing {
         self.bytes
     }
 
-    /// Writes everything. If it is dropped half way, another call goes on where it stopped.
+    /// Writes everything. Cancel-safe: another call resumes where it stopped.
     pub(super) async fn flush<W: AsyncWrite + Unpin>(&mut self, writer: &mut W) -> io::Result<()> {
         if !self.chunks.is_empty() && !self.tail.is_empty() {
             self.chunks.push_back(self.tail.split().freeze());

@@ -1,7 +1,7 @@
 //! The handshake: two nodes identify and authenticate each other before the first frame.
 //!
-//! The ends present themselves, and prove that they know the cluster's token ([`super::token`]). All
-//! messages have the same fixed head, so that a proxy in a test can read who talks to whom:
+//! Both ends identify themselves, and prove that they know the cluster's token ([`super::token`]). All messages have
+//! the same fixed header, so that a proxy in a test can read who talks to whom:
 //!
 //! ```text
 //! 0        8         10     11        12        28     32   36       40
@@ -9,16 +9,14 @@
 //! | 8      | u16     | u8   | u8      | u128    | u32  | u32| u32    |      |
 //! ```
 //!
-//! `what` is 1 for a hello, 2 for a refusal, 3 for a challenge, 4 for a proof and 5 for a seal. The
-//! last three say neither purpose nor place. `purpose` is 1 for requests, 2 for snapshots and 3
-//! for bootstrap. A cluster or node of 0 means none, a `to` of 0 whoever listens there. The rest
-//! of a hello is `directory u128 | boots | recovered u64 | synced u64 | lease ms u32 | peer text |
-//! http text | zone text | build text` ([`super::boots`], [`crate::codec`]), that of a refusal is
-//! [`super::refusal`]'s, that of a challenge is a nonce of 32 bytes, that of a proof a nonce and a MAC
-//! of 32, that of a seal a MAC.
+//! `what` is 1 for a hello, 2 for a refusal, 3 for a challenge, 4 for a proof and 5 for a seal. The last three carry no
+//! purpose or ids. `purpose` is 1 for requests, 2 for snapshots and 3 for bootstrap. A cluster or node of 0 means none,
+//! a `to` of 0 any listener. The rest of a hello is `directory u128 | boots | recovered u64 | synced u64 | lease ms u32
+//! | peer text | http text | zone text | build
+//! text` ([`super::boots`], [`crate::codec`]), that of a refusal is [`super::refusal`]'s, that of a challenge is a
+//! nonce of 32 bytes, that of a proof a nonce and a MAC of 32, that of a seal a MAC.
 //!
-//! The head is for ever; a change of anything behind it is a new version. So is a new kind of
-//! command: see [`VERSION`].
+//! The header never changes; any change after it needs a new version. So does a new kind of command: see [`VERSION`].
 //!
 //! This module checks the peer's cluster and node id. The node layer checks its data directory.
 
@@ -38,10 +36,9 @@ use crate::net::{Address, Net, Nonce, Stream};
 use crate::types::{ClusterId, DirectoryId, NodeId, Sequence};
 
 const MAGIC: [u8; 8] = *b"steadfst";
-/// Nodes of one version know the same kinds of commands, and nodes of two do not talk: so no entry
-/// reaches a replica that could not read it, and would have to stop (D4, decision 20). Version 2 knew no
-/// increments and transactions, version 3 no proofs of a token, version 4 neither zones and builds nor
-/// commands that change who belongs to a cluster.
+/// Nodes of one version know the same commands, and different versions do not connect, so no entry reaches a replica
+/// that could not decode it and would have to stop (D4, decision 20). Version 2 lacked increments and transactions,
+/// version 3 token proofs, version 4 zones, builds and membership commands.
 const VERSION: u16 = 5;
 const HEAD_BYTES: usize = 40;
 const HELLO: u8 = 1;
@@ -58,11 +55,11 @@ pub enum Purpose {
     Requests = 1,
     /// One snapshot.
     Snapshot = 2,
-    /// Founding a cluster: the ends need not be members.
+    /// Cluster bootstrap: the ends need not be members.
     Bootstrap = 3,
 }
 
-/// A node's place in a cluster.
+/// A node's identity in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The cluster.
@@ -71,44 +68,44 @@ pub struct Member {
     pub node: NodeId,
 }
 
-/// What a node says of itself to a peer.
+/// A node's description of itself to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Its place in a cluster, if it has one.
+    /// Its cluster and node id, if it has them.
     pub member: Option<Member>,
     /// The directory it lives in: its incarnation.
     pub directory: DirectoryId,
-    /// The starts of that directory; the last is this process.
+    /// The boots of that directory; the last is this process.
     pub boots: Boots,
-    /// The last durable sequence of the log as this process found it at its start.
+    /// The last durable sequence of the log, as recovered at startup.
     pub recovered: Sequence,
     /// The last durable sequence of the log now.
     pub synced: Sequence,
-    /// How long it supports a leader whose message it took: it neither votes for another nor
-    /// campaigns. In whole milliseconds.
+    /// The lease that it grants: how long after a leader's message it neither votes for another node nor campaigns. In
+    /// whole milliseconds.
     pub lease: Duration,
     /// Where peers reach it.
     pub peer: Address,
     /// Where clients reach it: a URL.
     pub http: String,
-    /// What fails together with it. Empty: nobody says.
+    /// Its failure domain. Empty: not set.
     pub zone: String,
     /// The version of its program.
     pub build: String,
 }
 
 impl PeerInfo {
-    /// Returns the start that presents itself.
+    /// Returns the boot of the sending process.
     pub fn start(&self) -> Start {
         self.boots.last()
     }
 }
 
-/// The first message of an end.
+/// The first message from each end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) purpose: Purpose,
-    /// Whom it is for; `None` for whoever listens.
+    /// The intended node; `None` for any listener.
     pub(super) to: Option<NodeId>,
     pub(super) presented: PeerInfo,
 }
@@ -120,7 +117,7 @@ pub(super) struct RefusalMessage {
     pub(super) refusal: Refusal,
 }
 
-/// What an end says before the first frame.
+/// A handshake message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
     Hello(Hello),
@@ -159,7 +156,7 @@ impl From<DecodeError> for ReadError {
 }
 
 impl Message {
-    /// Returns what it is called.
+    /// Returns its name.
     pub(super) fn name(&self) -> &'static str {
         match self {
             Self::Hello(_) => "hello",
@@ -200,7 +197,7 @@ impl Message {
 }
 
 impl PeerInfo {
-    /// Writes all but the member, which is in the head.
+    /// Writes all but the member, which is in the header.
     fn put(&self, rest: &mut BytesMut) {
         (self.directory, &self.boots, self.recovered, self.synced).put(rest);
         MILLIS32.put(&self.lease, rest);
@@ -217,7 +214,7 @@ impl PeerInfo {
     }
 }
 
-/// The fields of the head behind magic and version.
+/// The header fields after magic and version.
 struct Head {
     version: u16,
     what: u8,
@@ -228,7 +225,7 @@ struct Head {
 }
 
 impl Head {
-    /// Reads the head, whatever the version behind it.
+    /// Decodes the header, of any version.
     fn decode(head: [u8; HEAD_BYTES]) -> Result<Self, Refusal> {
         let mut head = &head[..];
         if head.starts_with(b"HTTP/") {
@@ -279,7 +276,7 @@ impl Head {
             REFUSAL => {
                 let mut refusal = Refusal::decode(rest)?;
                 if refusal.code == Code::Version && self.version != VERSION {
-                    // Builds differ in how they say it.
+                    // The wording differs between builds.
                     refusal = other_version(self.version);
                 }
                 Ok(Message::Refusal(RefusalMessage { member: self.member, refusal }))
@@ -298,8 +295,7 @@ impl Head {
     }
 }
 
-/// Returns what is said where the other end speaks this version: the same at both ends, for either may be
-/// the one that tells an operator.
+/// Returns the error for a peer of this version. It is the same at both ends, since an operator may see either.
 fn other_version(version: u16) -> Refusal {
     let (older, newer) = (version.min(VERSION), version.max(VERSION));
     let text = format!(
@@ -327,8 +323,8 @@ pub(super) async fn receive<R: AsyncRead + Unpin>(reader: &mut R) -> Result<Mess
     Ok(head.message(rest.into())?)
 }
 
-/// Presents this end to the one that was dialled, and returns what that says of itself. A refusal is
-/// taken for that of the member that was meant only if it is sealed.
+/// Runs the dialler's side of the handshake, and returns the acceptor's description. A refusal is attributed to the
+/// intended member only if it is sealed.
 pub(super) async fn dial(
     net: &dyn Net,
     token: &Token,
@@ -348,7 +344,7 @@ pub(super) async fn dial(
     let proof = talk.transcript.prove(net.nonce()?);
     talk.say(&proof).await?;
     let answer = talk.hear().await?;
-    // Whoever refuses the token can prove nothing by it.
+    // A peer that rejects the token cannot authenticate with it.
     let sealed =
         !matches!(&answer, Message::Refusal(refusing) if refusing.refusal.code == Code::Token);
     if sealed {
@@ -368,7 +364,7 @@ pub(super) async fn dial(
     }
 }
 
-/// The end that dialled, as the acceptor hears it.
+/// The dialler, as the acceptor sees it.
 pub(super) struct Caller<'a>(RecordedStream<'a>);
 
 impl<'a> Caller<'a> {
@@ -376,7 +372,7 @@ impl<'a> Caller<'a> {
         Self(RecordedStream { transcript: Transcript::new(token), stream })
     }
 
-    /// Has it present and prove itself.
+    /// Identifies and authenticates it.
     pub(super) async fn greet(&mut self, net: &dyn Net) -> Result<Hello, End> {
         let Self(talk) = self;
         let hello = match talk.hear().await? {
@@ -394,7 +390,7 @@ impl<'a> Caller<'a> {
         Ok(hello)
     }
 
-    /// Answers it, sealed.
+    /// Sends it a sealed response.
     pub(super) async fn answer(&mut self, answer: &Message) -> io::Result<()> {
         let Self(talk) = self;
         talk.say(answer).await?;
@@ -408,7 +404,7 @@ impl<'a> Caller<'a> {
     }
 }
 
-/// A connection whose messages are kept track of.
+/// A connection that keeps a transcript of its messages.
 struct RecordedStream<'a> {
     transcript: Transcript,
     stream: &'a mut Stream,
@@ -431,8 +427,8 @@ fn out_of_turn(message: &Message) -> End {
     DecodeError::invalid(format!("a handshake out of turn: {}", message.name())).into()
 }
 
-/// Judges a caller's hello by its place: cluster, ids and purpose. `known` says whether the node
-/// it claims to be is in the list of the cluster's nodes.
+/// Checks a caller's hello: cluster, ids and purpose. `known`: whether the node that it claims to be is in the
+/// cluster's node list.
 pub(super) fn check_caller(own: &PeerInfo, hello: &Hello, known: bool) -> Result<(), Refusal> {
     if hello.purpose == Purpose::Bootstrap {
         return Ok(());
@@ -459,7 +455,7 @@ pub(super) fn check_caller(own: &PeerInfo, hello: &Hello, known: bool) -> Result
     check_address(own.node, own_address, &hello.presented)
 }
 
-/// Says that this node is new, and what to do if it should be an old one.
+/// Explains that this node is new, and what to do if it should be an existing member.
 fn of_no_cluster(meant: Option<NodeId>, here: &Address) -> String {
     let Some(meant) = meant else { return "this node belongs to no cluster yet".into() };
     format!(
@@ -469,7 +465,7 @@ fn of_no_cluster(meant: Option<NodeId>, here: &Address) -> String {
     )
 }
 
-/// Refuses a node that announces the address of this one: others would not know where to find which.
+/// Rejects a node that advertises this node's address: peers could not tell the two apart.
 pub(super) fn check_address(
     own: NodeId,
     own_address: &Address,
@@ -487,7 +483,7 @@ pub(super) fn check_address(
     Err(Refusal::new(Code::WrongNode, text))
 }
 
-/// Judges what the end that was dialled says of itself.
+/// Checks the acceptor's description of itself.
 pub(super) fn check_callee(own: Member, to: NodeId, hello: &Hello) -> Result<(), Refusal> {
     let callee = same_cluster(own, &hello.presented)?;
     if callee.node != to {

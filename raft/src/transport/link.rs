@@ -1,8 +1,8 @@
 //! The client side of a peer connection: the request queue and the requests in flight.
 //!
-//! A link outlives its connections: it is closed while there is none. A request is either refused
-//! at once, and then certainly never sent ([`NotSent`]), or queued; once queued it ends in an
-//! answer, a refusal, or [`NoAnswer::Lost`] when the connection ends.
+//! A link outlives its connections: it is closed while there is none. A request is either refused at once, and then
+//! certainly never sent ([`NotSent`]), or queued; once queued it ends in a response, a refusal, or [`NoAnswer::Lost`]
+//! when the connection ends.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -25,13 +25,13 @@ pub enum NotSent {
     /// There is no connection.
     #[error("there is no connection to {node}")]
     NotConnected {
-        /// Whom it was for.
+        /// The target node.
         node: NodeId,
     },
-    /// Too much is on its way already.
+    /// Too much is in flight already.
     #[error("{what} to {node} are at their bound of {bound}")]
     Full {
-        /// Whom it was for.
+        /// The target node.
         node: NodeId,
         /// Which bound.
         what: &'static str,
@@ -46,21 +46,21 @@ pub enum NotSent {
     },
 }
 
-/// Why a request that was queued has no answer.
+/// Why a queued request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
-    /// The connection ended first. Whether the other end did what it was asked is unknown.
+    /// The connection ended first. Whether the peer executed the request is unknown.
     #[error("the connection to {node} ended before the answer came")]
     Lost {
-        /// Whom it was for.
+        /// The target node.
         node: NodeId,
     },
-    /// The other end did not do it, and will not.
+    /// The peer did not execute it, and will not.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
-/// An answer to come. Dropping it forgets the answer, not the request.
+/// A pending response. Dropping it discards the response, but does not cancel the request.
 #[derive(Debug)]
 pub struct Waiting {
     node: NodeId,
@@ -78,7 +78,7 @@ impl Future for Waiting {
     }
 }
 
-/// The asking end of connections to one node, one at a time. Cheap to clone.
+/// The client side of successive connections to one node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Link(Arc<Shared>);
 
@@ -96,7 +96,7 @@ struct State {
     queue: VecDeque<Frame>,
     /// Bytes of frames that are queued or being written.
     unsent_bytes: usize,
-    /// By correlation.
+    /// By correlation id.
     unanswered: BTreeMap<u64, oneshot::Sender<Result<Bytes, Refused>>>,
     correlation: u64,
 }
@@ -155,12 +155,12 @@ impl Link {
         Opened(self.clone())
     }
 
-    /// Takes no more requests. Those it has taken are still sent, and answered.
+    /// Accepts no more requests. Queued ones are still sent and answered.
     pub(super) fn close(&self) {
         self.state().open = false;
     }
 
-    /// Whether everything that was asked has its answer.
+    /// Whether every request has been answered.
     pub(super) fn is_answered(&self) -> bool {
         self.state().unanswered.is_empty()
     }
@@ -170,7 +170,7 @@ impl Link {
         self.0.wake.notified().await;
     }
 
-    /// Moves everything queued over. Whatever was moved before must have been written by now.
+    /// Moves all queued frames to the write buffer. Earlier ones must have been written by now.
     pub(super) fn drain(&self, outgoing: &mut Outgoing) {
         assert!(outgoing.is_empty(), "the bytes being written stay counted until they are");
         let mut state = self.state();
@@ -180,7 +180,7 @@ impl Link {
         queue.into_iter().for_each(|frame| outgoing.push(frame));
     }
 
-    /// Hands an answer to whoever waits for it.
+    /// Delivers a response to its waiter.
     pub(super) fn answer(&self, frame: Frame) -> Result<(), DecodeError> {
         let answer = match frame.kind {
             ANSWER => Ok(frame.body),
@@ -189,7 +189,7 @@ impl Link {
         };
         let sender = self.state().unanswered.remove(&frame.correlation);
         let sender = sender.ok_or_else(|| DecodeError::invalid("an answer to nothing"))?;
-        // Nobody waits any more where the deadline has passed.
+        // The waiter is gone if its deadline has passed.
         drop(sender.send(answer));
         Ok(())
     }
@@ -212,7 +212,7 @@ impl State {
     }
 }
 
-/// An open link. Dropping it closes the link: what has no answer by then is lost.
+/// An open link. Dropping it closes the link and fails unanswered requests.
 pub(super) struct Opened(Link);
 
 impl Drop for Opened {

@@ -1,5 +1,5 @@
-//! Framed connections between nodes. It knows nothing of Raft: it carries a kind, a group and
-//! bytes, and brings an answer back.
+//! Framed connections between nodes. The transport knows nothing of Raft: it carries a kind, a group and bytes, and
+//! returns a response.
 //!
 //! ```text
 //!   Peer::request --> queue --> one vectored write ====> frames ==> Handler, in order of arrival
@@ -11,8 +11,8 @@
 //! All that is queued when a connection gets to write goes out in one write, so the heartbeats of many
 //! groups cost one packet. A snapshot gets a connection of its own.
 //!
-//! Nodes that move at the same time find each other through any that both of them reach: peers tell each
-//! other, with the exchange of each second, where their peers are ([`exchange`]).
+//! Nodes that change address at the same time find each other through any node that both reach: peers gossip addresses
+//! once a second ([`exchange`]).
 //!
 //! A node that stops drains its connections first, so that no request is left with an unknown outcome:
 //!
@@ -24,15 +24,15 @@
 //!
 //! # Invariants
 //!
-//! 1. No frame passes before both ends have presented themselves, each has proved that it knows the
-//!    token ([`token`]) and has judged the other ([`handshake`]). Nothing is remembered of an end
-//!    that has not proved itself, nor is its word taken for that of a member.
+//! 1. No frame passes before both ends have identified themselves, proved that they know the token ([`token`]) and
+//!    validated each other ([`handshake`]). Nothing is recorded about an unauthenticated end, and its messages are
+//!    never attributed to a member.
 //! 2. A request that was [`link::NotSent`] never reaches the other end.
 //! 3. Requests of one connection are handed to the [`Handler`], and polled first, in the order in
 //!    which they were queued.
-//! 4. Once a newer boot of a peer was accepted, connections of its older boots close, and those
-//!    that tell this node that it is the older one stop it.
-//! 5. A connection over which nothing comes for [`limits::PEER_SILENCE_MAX`] is closed.
+//! 4. Once a newer boot of a peer is accepted, connections of its older boots close. If a peer reports that this node
+//!    is the older boot, this node stops.
+//! 5. A connection that receives nothing for [`limits::PEER_SILENCE_MAX`] is closed.
 //! 6. Unsent bytes, unanswered requests, unfinished handshakes and connections are bounded.
 //! 7. A draining node answers the requests it has received, if it can before the deadline.
 
@@ -79,21 +79,21 @@ use peer::{Peer, PeerState};
 use refusal::Refusal;
 use token::Token;
 
-/// Time without a repetition after which something is said again.
+/// Time without a repetition after which a message is logged again.
 const TOLD_AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// Most sentences in that time.
+/// Most distinct messages in that time.
 const TOLD_MAX: usize = 64;
 
 /// A request from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incoming {
-    /// Who asks. Node 0: nobody yet, for [`Kind::Claim`] and [`Kind::Release`] alone.
+    /// The sender. Node 0: no id yet, only for [`Kind::Claim`] and [`Kind::Release`].
     pub from: NodeId,
-    /// What it asks for.
+    /// The kind of request.
     pub kind: Kind,
-    /// Whom it concerns.
+    /// The target group.
     pub group: GroupId,
-    /// The rest.
+    /// The payload.
     pub body: Bytes,
 }
 
@@ -102,27 +102,27 @@ pub struct Incoming {
 pub type Handler =
     Arc<dyn Fn(Incoming) -> BoxFuture<'static, Result<Bytes, Refused>> + Send + Sync>;
 
-/// Judges a peer.
+/// Validates a peer.
 pub type Accept = dyn Fn(&PeerInfo) -> Result<(), Refusal> + Send + Sync;
-/// Takes what a peer tells once a second.
+/// Handles a peer's exchange, once a second.
 pub type TakeExchange = dyn Fn(NodeId, &Exchange) -> Result<(), Refusal> + Send + Sync;
 
-/// What the transport asks of the node. None of these may block.
+/// The transport's callbacks into the node. None may block.
 #[derive(Clone)]
 pub struct Callbacks {
-    /// Says who this node is, now.
+    /// Returns this node's current description.
     pub present: Arc<dyn Fn() -> PeerInfo + Send + Sync>,
-    /// Says whether a node was taken off the cluster's map.
+    /// Whether a node was removed from the cluster map.
     pub has_left: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
-    /// Says whether a node came to the cluster after all that this one has heard of its map.
+    /// Whether a node joined after the latest map that this node has seen.
     pub is_news: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
-    /// Judges a peer by its directory and starts and, if it passes, remembers it.
+    /// Validates a peer's directory and boots, and records it if it passes.
     pub accept: Arc<Accept>,
-    /// Makes this node's part of an exchange.
+    /// Builds this node's part of an exchange.
     pub make_exchange: Arc<dyn Fn() -> Exchange + Send + Sync>,
-    /// Takes a peer's part. An error closes the connection.
+    /// Handles a peer's part. An error closes the connection.
     pub take_exchange: Arc<TakeExchange>,
-    /// Takes note that a connection to a peer broke without a word: its process may be gone.
+    /// Called when a connection to a peer breaks unannounced: its process may have died.
     pub lost: Arc<dyn Fn(NodeId) + Send + Sync>,
     /// Answers all other requests.
     pub handle: Handler,
@@ -146,14 +146,14 @@ struct Inner {
     token: Token,
     callbacks: Callbacks,
     peers: Mutex<BTreeMap<NodeId, Dialled>>,
-    /// The one that accepts connections.
+    /// The task that accepts connections.
     listening: Mutex<Vec<Task<()>>>,
     /// Accepted connections. `None` after the shutdown.
     tasks: Mutex<Option<Vec<Task<()>>>>,
-    /// Whether this node takes leave of those who dialled it.
+    /// Whether this node is draining its inbound connections.
     closing: watch::Sender<bool>,
     stop: watch::Sender<Option<Refusal>>,
-    /// What was said of those who were turned away, and when it last held.
+    /// The rejections already logged, and when each last occurred.
     told: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -172,8 +172,8 @@ impl Inner {
         self.peers().get(&node).map(|dialled| Arc::clone(&dialled.known))
     }
 
-    /// Returns a node that has just proved itself; one that came after all that is known here is a peer
-    /// from now on, for it may be the one that tells what has changed.
+    /// Returns a node that has just authenticated. One that is newer than the local map becomes a peer, because it may
+    /// be the one that delivers the newer map.
     fn meet(self: &Arc<Self>, node: NodeId, address: &Address) -> Option<Arc<PeerState>> {
         let is_news = (self.callbacks.is_news)(node);
         let mut peers = self.peers();
@@ -183,14 +183,14 @@ impl Inner {
         peers.get(&node).map(|dialled| Arc::clone(&dialled.known))
     }
 
-    /// Returns where the peers say that they are, to be told to one of them.
+    /// Returns the peers' advertised addresses, to gossip to one of them.
     fn sightings(&self, to: NodeId) -> Vec<SeenAddress> {
         let peers = self.peers();
         let others = peers.values().filter(|dialled| dialled.known.node != to);
         others.filter_map(|dialled| dialled.known.sighting()).collect()
     }
 
-    /// Takes note of where another node has seen peers of this one.
+    /// Records the peer addresses that another node gossips.
     fn take_sightings(self: &Arc<Self>, seen: Vec<SeenAddress>) {
         for SeenAddress { node, boot, address } in seen {
             if let Some(known) = self.meet(node, &address) {
@@ -205,7 +205,7 @@ impl Inner {
         Dialled { known, task: runtime::spawn(keeping) }
     }
 
-    /// Takes all tasks that serve those who dialled.
+    /// Takes all tasks that serve inbound connections.
     fn take_tasks(&self) -> Vec<Task<()>> {
         let mut tasks = std::mem::take(&mut *self.listening());
         let accepted = self.tasks.lock().expect("no step under this lock panics").take();
@@ -228,8 +228,7 @@ impl Inner {
         tasks.push(runtime::spawn(future));
     }
 
-    /// Returns whether there is anything new in turning `from` away because of `end`. Who is turned away tries
-    /// again at once, for days.
+    /// Returns whether rejecting `from` because of `end` is worth logging. A rejected node retries at once, for days.
     fn is_news(&self, from: &str, end: &End) -> bool {
         if end.weight() == 0 {
             return true;
@@ -240,7 +239,7 @@ impl Inner {
         told.len() < TOLD_MAX && told.insert(format!("{host} {end}"), Instant::now()).is_none()
     }
 
-    /// Reports that this node must not go on. The first reason stays.
+    /// Reports that this node must stop. The first reason is kept.
     fn stop(&self, refusal: &Refusal) {
         tracing::error!(%refusal, "a peer knows that this node must stop");
         self.stop.send_if_modified(|stop| {
@@ -258,8 +257,7 @@ impl fmt::Debug for Transport {
 }
 
 impl Transport {
-    /// Listens for peers, those alone that know `token`. Call it inside
-    /// [`crate::runtime::with_seed`].
+    /// Listens for peers, accepting only those that know `token`. Call it inside [`crate::runtime::with_seed`].
     pub async fn start(
         net: Arc<dyn Net>,
         listen: &Address,
@@ -283,7 +281,7 @@ impl Transport {
         Ok(Self { inner, address })
     }
 
-    /// Returns where it really listens.
+    /// Returns the bound address.
     pub fn address(&self) -> Address {
         self.address.clone()
     }
@@ -325,18 +323,18 @@ impl Transport {
         peers.values().map(of).collect()
     }
 
-    /// Takes note of where a node was found to be, if it is a peer.
+    /// Records where a node was seen, if it is a peer.
     pub fn sighted(&self, node: NodeId, boot: Boot, address: Address) {
         self.inner.take_sightings(vec![SeenAddress { node, boot, address }]);
     }
 
-    /// Has the next exchange with every peer take place at once.
+    /// Triggers an immediate exchange with every peer.
     pub fn tell_all(&self) {
         self.inner.peers().values().for_each(|dialled| dialled.known.tell.notify_one());
     }
 
-    /// Returns what a task panicked with that keeps a connection to a peer, or accepts theirs. One that
-    /// answers a connection harms nobody else.
+    /// Returns the panic of the listener task or of a task that dials a peer. A panic while serving one inbound
+    /// connection affects nothing else.
     pub fn panicked(&self) -> Option<String> {
         // The task of a peer goes on for as long as the peer is listed.
         let lost = |dialled: &Dialled| {
@@ -347,7 +345,7 @@ impl Transport {
         lost.or_else(|| runtime::reap(&mut self.inner.listening()))
     }
 
-    /// Resolves when a peer has said that this node must stop: its directory is not what it was.
+    /// Resolves when a peer reports that this node must stop: its directory was replaced or rolled back.
     pub async fn must_stop(&self) -> Refusal {
         let mut stop = self.inner.stop.subscribe();
         let told = stop.wait_for(Option::is_some).await;
@@ -355,10 +353,10 @@ impl Transport {
         told.expect("it was waited for")
     }
 
-    /// Takes leave of those who dialled: nobody may ask any more, what was asked is answered, then
-    /// their connections close. At the deadline the rest are cut off.
+    /// Drains inbound connections: stops new requests, answers those received, then closes. At the deadline the rest
+    /// are cut off.
     ///
-    /// Connections that this node has dialled stay.
+    /// Outbound connections stay open.
     pub async fn take_leave(&self, deadline: Instant) {
         self.inner.closing.send_replace(true);
         for mut task in self.inner.take_tasks() {
@@ -369,14 +367,14 @@ impl Transport {
         }
     }
 
-    /// Closes all connections and ends all tasks. What has no answer yet is lost.
+    /// Closes all connections and ends all tasks. Unanswered requests are lost.
     pub async fn shutdown(&self) {
         let mut tasks = self.inner.take_tasks();
         let peers = std::mem::take(&mut *self.inner.peers());
         tasks.extend(peers.into_values().map(|dialled| dialled.task));
         tasks.iter().for_each(Task::abort);
         for task in tasks {
-            // It was told to end; how it did is of no interest.
+            // It was cancelled; its result does not matter.
             drop(task.await);
         }
     }

@@ -13,14 +13,14 @@ use super::refusal::{Code, Refusal};
 use crate::net::Address;
 use crate::types::{GroupId, NodeId};
 
-/// What is wrong with an address where HTTP is spoken.
+/// The error for an address that speaks HTTP.
 pub const CLIENT_PORT: &str = "is an HTTP port, where a node serves clients; name the one for its peers, as in its \
                                --advertise-peer";
 
-/// Why a node outside of the cluster gave no answer.
+/// Why a request to a non-member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// It was not asked.
+    /// The request was not sent.
     #[error("{address} could not be asked: {why}")]
     NotSent {
         /// Where it should be.
@@ -28,19 +28,19 @@ pub enum AskError {
         /// What went wrong.
         why: String,
     },
-    /// It was not asked, for it speaks HTTP.
+    /// The request was not sent, because the address speaks HTTP.
     #[error("{address} {CLIENT_PORT}")]
     ClientPort {
         /// Where that is.
         address: Address,
     },
-    /// It was asked and did not answer: whether it did what it was asked is unknown.
+    /// The request was sent but not answered: its outcome is unknown.
     #[error("{address} was asked and did not answer")]
     Lost {
         /// Where it is.
         address: Address,
     },
-    /// One of the two ends does not talk to the other.
+    /// One of the two ends rejected the handshake.
     #[error("{address} cannot be talked to: {refusal}")]
     TurnedAway {
         /// Where it is.
@@ -59,7 +59,7 @@ pub enum AskError {
 }
 
 impl Transport {
-    /// Asks whoever listens at `address`, member or not, and waits for the answer: for bootstrap.
+    /// Sends a request to any node at `address`, member or not, and waits for the response: for bootstrap.
     pub async fn ask(&self, address: &Address, kind: Kind, body: Bytes) -> Result<Bytes, AskError> {
         let presented = (self.inner.callbacks.present)();
         let hello = Hello { purpose: Purpose::Bootstrap, to: None, presented };
@@ -90,7 +90,7 @@ impl Transport {
         }
     }
 
-    /// Returns what whoever listens at `address` says of itself.
+    /// Returns the self-description of the node at `address`.
     pub async fn meet(&self, address: &Address) -> Result<PeerInfo, AskError> {
         let presented = (self.inner.callbacks.present)();
         let hello = Hello { purpose: Purpose::Bootstrap, to: None, presented };
@@ -102,7 +102,7 @@ impl Transport {
     }
 }
 
-/// Says why whoever listens at `address` was not asked.
+/// Explains why no request was sent to `address`.
 fn not_reached(address: &Address, end: End) -> AskError {
     let address = address.clone();
     match end {

@@ -35,11 +35,11 @@ pub(super) struct PeerState {
     pub(super) link: Link,
     /// Which process and connection of the peer is the newest. Older ones close.
     pub(super) newest: watch::Sender<Newest>,
-    /// Rung when the peer has just connected to us, so that we dial back at once.
+    /// Notified when the peer has just connected to us, so that we dial back at once.
     pub(super) redial: Notify,
-    /// Rung when it turns out to be elsewhere: whatever is tried at the old places may hang.
+    /// Notified when its address changes: attempts at the old addresses may hang.
     pub(super) moved: Notify,
-    /// Rung when there is something to tell it before the second is over.
+    /// Notified to send the next exchange early.
     pub(super) tell: Notify,
     /// Since when there has been a connection to it.
     connected: Mutex<Option<Instant>>,
@@ -53,7 +53,7 @@ pub(super) struct PeerState {
     heard_ms: AtomicU64,
 }
 
-/// The newest that was seen of a peer.
+/// The newest known boot and connection of a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Newest {
     /// Its highest boot that was accepted.
@@ -67,29 +67,29 @@ pub(super) struct Newest {
 /// Why a peer cannot be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreachable {
-    /// Milliseconds since the first try that failed.
+    /// Milliseconds since the first failed attempt.
     pub for_ms: u64,
-    /// What came of the last, and where.
+    /// The error and address of the last attempt.
     pub why: String,
 }
 
 struct Addresses {
     listed: Address,
-    /// Where its newest start says that it is, as it or another peer has told.
+    /// The address that its newest boot advertises, learnt directly or by gossip.
     told: Option<(Boot, Address)>,
     announced: Option<Announced>,
 }
 
-/// What a peer says of itself when it connects.
+/// What a peer advertises when it connects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announced {
-    /// By its peers.
+    /// Its address for peers.
     pub peer: Address,
-    /// By clients: a URL.
+    /// Its address for clients: a URL.
     pub http: String,
-    /// How long it supports a leader whose message it took.
+    /// The lease that it grants to a leader.
     pub lease: Duration,
-    /// What fails together with it. Empty: nobody says.
+    /// Its failure domain. Empty: not set.
     pub zone: String,
     /// The version of its program.
     pub build: String,
@@ -117,8 +117,7 @@ impl PeerState {
         self.addresses.lock().expect("no step below panics")
     }
 
-    /// Returns where it may be: where it was last said to be, and where it is listed. Either may be out of
-    /// date.
+    /// Returns its candidate addresses: the last advertised and the listed one. Either may be stale.
     pub(super) fn places(&self) -> Vec<Address> {
         let addresses = self.addresses();
         let told = addresses.told.as_ref().map(|(_, address)| address.clone());
@@ -127,14 +126,13 @@ impl PeerState {
         told.into_iter().chain(listed).collect()
     }
 
-    /// Returns where it was last said to be.
+    /// Returns its last advertised address.
     pub(super) fn sighting(&self) -> Option<SeenAddress> {
         let (boot, address) = self.addresses().told.clone()?;
         Some(SeenAddress { node: self.node, boot, address })
     }
 
-    /// Takes note of where its start `boot` says that it is, as it or another node has told. What an older
-    /// start said is no news.
+    /// Records the address that `boot` advertises, learnt directly or by gossip. Reports about older boots are ignored.
     pub(super) fn sight(&self, boot: Boot, address: &Address) {
         let mut addresses = self.addresses();
         if addresses.told.as_ref().is_some_and(|(known, _)| boot <= *known) {
@@ -159,7 +157,7 @@ impl PeerState {
         *self.missed() = None;
     }
 
-    /// Notes that it could not be reached at `address`, or no longer; returns whether that is news.
+    /// Records that it is unreachable at `address`; returns whether that is a change.
     pub(super) fn missed_at(&self, address: &Address, end: &End) -> bool {
         let mut missed = self.missed();
         let now = format!("{address}: {end}");
@@ -187,12 +185,12 @@ impl PeerState {
         round_trips.push_back(took);
     }
 
-    /// Notes that the peer said something.
+    /// Records that the peer sent something.
     pub(super) fn hear(&self) {
         self.heard_ms.store(1 + millis(self.origin.elapsed()), Ordering::Relaxed);
     }
 
-    /// Notes what the peer, now accepted, said of itself.
+    /// Records the self-description of the accepted peer.
     pub(super) fn note(&self, presented: &PeerInfo) {
         let boot = presented.start().boot;
         self.sight(boot, &presented.peer);
@@ -234,14 +232,14 @@ impl Peer {
         self.known.link.is_open()
     }
 
-    /// Returns how long there has been one and the same connection, to one and the same process;
-    /// `None` if requests cannot be sent now.
+    /// Returns the age of the current connection, which is always to one process; `None` if requests cannot be sent
+    /// now.
     pub fn connected_for(&self) -> Option<Duration> {
         let since = *self.known.connected.lock().expect("no step below panics");
         since.filter(|_| self.is_connected()).map(|since| since.elapsed())
     }
 
-    /// Returns how long a message takes there and back, once enough were sent to tell.
+    /// Returns the round-trip time, once there are enough samples.
     pub fn round_trip(&self) -> Option<Duration> {
         let round_trips = self.known.round_trips.lock().expect("no step below panics");
         round_trips.iter().min().copied().filter(|_| round_trips.len() == ROUND_TRIPS_KEPT)
@@ -260,7 +258,7 @@ impl Peer {
         Some(Unreachable { for_ms: millis(since.elapsed()), why: why.clone() })
     }
 
-    /// Returns where it says that it can be reached, once it has.
+    /// Returns what it has advertised, if anything.
     pub fn announced(&self) -> Option<Announced> {
         self.known.addresses().announced.clone()
     }
@@ -270,7 +268,7 @@ impl Peer {
         self.known.addresses().listed.clone()
     }
 
-    /// Connects anew, for a snapshot: its bytes must not delay heartbeats.
+    /// Opens a separate connection for a snapshot, which must not delay heartbeats.
     pub async fn connect_for_snapshot(&self) -> Result<SnapshotLink, NotSent> {
         let node = self.known.node;
         let connected = connect::connect(&self.inner, &self.known, Purpose::Snapshot).await;

@@ -8,23 +8,23 @@ use bytes::Bytes;
 use crate::codec::{DecodeError, Encode, Source, TruncatedText, Via, layout};
 use crate::types::NodeId;
 
-/// Why an end does not talk to the other.
+/// Why one end rejects the other.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// Why, for programs.
+    /// The machine-readable reason.
     pub code: Code,
-    /// Why and what to do, for people.
+    /// The reason and the remedy, for people.
     pub text: String,
 }
 
-/// Why an end does not talk to the other. The numbers are on the wire.
+/// Why one end rejects the other. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Code {
     /// For a reason that this version does not know.
     Other = 0,
-    /// The bytes are not ours.
+    /// The bytes are not this protocol.
     Garbage = 1,
     /// The versions do not match.
     Version = 2,
@@ -34,13 +34,13 @@ pub enum Code {
     WrongNode = 4,
     /// The node is not in the cluster's list.
     Stranger = 5,
-    /// A later start of the same directory is known.
+    /// A later boot of the same directory is known.
     OldBoot = 6,
-    /// The log ends before what it is known to have had.
+    /// The log ends before a position that was known to be durable.
     LostLog = 7,
-    /// Another directory than this goes by the same identity.
+    /// Another directory has the same identity.
     CopiedDirectory = 8,
-    /// The node has lived in another directory.
+    /// The node is known with another directory.
     OtherDirectory = 9,
     /// Nothing was heard for too long.
     Silent = 10,
@@ -48,7 +48,7 @@ pub enum Code {
     Replaced = 11,
     /// The ends do not know the same token.
     Token = 12,
-    /// The node was taken off the cluster's map.
+    /// The node was removed from the cluster map.
     Left = 13,
     /// The other end speaks HTTP: it serves clients.
     ClientPort = 14,
@@ -80,7 +80,7 @@ impl Refusal {
         Self { code, text: text.into() }
     }
 
-    /// Tells a node that nobody counts on it any more.
+    /// Tells a node that it was removed from the cluster.
     pub fn left(node: NodeId) -> Self {
         let text = format!(
             "{node} was taken off the cluster's map; what it had is elsewhere; to use this machine \
@@ -89,8 +89,8 @@ impl Refusal {
         Self::new(Code::Left, text)
     }
 
-    /// Whether a node that is told so must stop: its directory is not what it was, and voting
-    /// from it could break a promise (invariant 8), or nobody counts on it any more.
+    /// Whether a node that receives this must stop: its directory was replaced or rolled back, so that voting could
+    /// break a promise (invariant 8), or it was removed from the cluster.
     pub fn stops(&self) -> bool {
         matches!(
             self.code,

@@ -1,5 +1,4 @@
-//! The secret that clients and the nodes of a cluster share, and how two ends prove to each other
-//! that they know it.
+//! The secret shared by clients and the nodes of a cluster, and the mutual authentication based on it.
 //!
 //! ```text
 //!   dialler                              acceptor
@@ -10,13 +9,13 @@
 //!            <---------------------------- seal: a MAC
 //! ```
 //!
-//! A MAC is HMAC-SHA-256, by the token, of all that was said so far on this connection, and of which
-//! end says it. So a proof is good for one connection, one end and what that end said of itself; the
-//! token itself is never sent. The dialler proves itself first: a stranger learns nothing of the
-//! acceptor. Nodes without a token go through the same steps with an empty one.
+//! A MAC is the HMAC-SHA-256, keyed with the token, of the connection's transcript so far and the sender's role. So a
+//! proof is valid for one connection, one end and its self-description; the token itself is never sent. The dialler
+//! authenticates first, so a stranger learns nothing of the acceptor. Nodes without a token run the same steps with an
+//! empty one.
 //!
-//! What this does not do: it neither hides nor protects what follows. Whoever can change packets on
-//! their way can take over a connection whose ends have proved themselves.
+//! This neither encrypts nor authenticates what follows. Anyone who can modify packets in transit can take over an
+//! authenticated connection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -73,7 +72,7 @@ impl Token {
         !self.0.is_empty()
     }
 
-    /// Whether `presented` is this token. How long that takes tells nothing but the length.
+    /// Whether `presented` is this token. The timing reveals only the length.
     pub fn is(&self, presented: &[u8]) -> bool {
         self.0.ct_eq(presented).into()
     }
@@ -92,7 +91,7 @@ pub(super) enum End {
     Acceptor,
 }
 
-/// What was said so far on a connection, keyed with the token.
+/// The handshake messages so far, keyed with the token.
 pub(super) struct Transcript(Hmac<Sha256>);
 
 impl Transcript {
@@ -100,7 +99,7 @@ impl Transcript {
         Self(Hmac::new_from_slice(&token.0).expect("HMAC takes keys of any length"))
     }
 
-    /// Adds a message. Its meaning is what counts, so the bytes are those that this end would write.
+    /// Adds a message, re-encoded by this end: its meaning counts, not the bytes received.
     pub(super) fn add(&mut self, message: &Message) {
         self.0.update(&message.encode());
     }

@@ -1,4 +1,4 @@
-//! The bytes: golden, there and back, and arbitrary.
+//! The wire format: golden bytes, round trips and arbitrary input.
 
 use ::bytes::BytesMut;
 use proptest::prelude::*;
@@ -295,7 +295,7 @@ fn starts_are_found_forgotten_and_told_apart() {
     boots.put(&mut bytes);
     let again = Boots::get(&mut bytes.freeze()).unwrap();
     assert_eq!(again, boots);
-    // The hash goes on over what is no longer kept.
+    // The hash still covers boots that are no longer kept.
     let mut other = Boots::first(DirectoryId(2), 100);
     (0..limits::BOOTS_KEPT_MAX as u64 - 1).for_each(|nonce| other.add(nonce));
     assert_ne!(other.hash(), hash);

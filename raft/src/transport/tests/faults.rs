@@ -1,6 +1,6 @@
-//! What becomes of those that do not belong here, or no longer.
+//! Rejection of strangers and former members.
 //!
-//! Nodes that are not where they were.
+//! Nodes that changed their address.
 
 use super::*;
 use crate::transport::exchange::{self, SeenAddress};
@@ -96,7 +96,7 @@ async fn an_address_that_leads_to_another_node_is_named() {
     .await;
 }
 
-/// Operators mix the two ports up, and would take any other error for one of the node.
+/// Operators mix the two ports up, and would mistake any other error for a node failure.
 #[tokio::test(start_paused = true)]
 async fn a_port_that_speaks_http_is_recognised() {
     with_seed(36, async {
@@ -131,7 +131,7 @@ async fn garbage_and_other_versions_are_told_so() {
         newer[9] += 1;
         let mut stream = dial(&fabric, 2, &newer).await;
         assert_eq!(code_of_answer(&mut stream).await, Code::Version);
-        // Whichever end hears of it is told which of the two to upgrade, whatever an older build says.
+        // Either end learns which of the two to upgrade, whatever text an older build sends.
         let refusal = Refusal::new(Code::Version, "upgrade");
         let mut older =
             Message::Refusal(handshake::RefusalMessage { member: None, refusal }).encode().to_vec();
@@ -209,7 +209,7 @@ async fn unknown_requests_are_refused_and_bad_frames_disconnect() {
     .await;
 }
 
-/// What a node reads when it goes on after a stall: far more at once than tokio lets a task do.
+/// A node that resumes after a stall reads far more at once than tokio's task budget allows.
 #[tokio::test(start_paused = true)]
 async fn a_burst_is_taken_in_its_order() {
     with_seed(29, async {
@@ -309,7 +309,7 @@ async fn a_refusal_that_stops_is_believed_from_the_member_meant_alone() {
         (9, 2, "", true),
         (8, 2, "", false),
         (9, 3, "", false),
-        // Only who knows the token can say so.
+        // Only a peer with the token is believed.
         (9, 2, "another-token-than-theirs", false),
     ] {
         with_seed(29, async {
@@ -409,7 +409,7 @@ async fn a_node_that_left_is_cut_off() {
     .await;
 }
 
-/// Node `node` at its second start, somewhere else.
+/// Node `node` at its second boot, at another address.
 async fn moved(fabric: &Fabric, node: u32, others: &[(u32, Address)]) -> Node {
     let place = Address(format!("new{node}:1"));
     let spec = Spec { boots: vec![70, 71], announces: Some(place.clone()), ..Spec::node(node) };
@@ -445,7 +445,7 @@ async fn each_address_of_a_name_is_tried_in_the_time_of_one() {
     with_seed(41, async {
         let fabric = Fabric::new(41);
         let [a, _b, _c] = nodes(&fabric, [1, 2, 3].map(Spec::node)).await;
-        // The first swallows what it is sent, nobody listens at the second, the third is another node.
+        // The first address is a black hole, nothing listens at the second, the third is another node.
         fabric.partition("h1", "h8");
         let name = Address("all.example:1".to_owned());
         fabric.name(&name, [8, 9, 3, 2].map(address).to_vec());

@@ -22,7 +22,7 @@ mod tokens;
 
 const GROUP: GroupId = GroupId::first(ShardId(1));
 
-/// What a test says of its nodes.
+/// The configuration of a test node.
 #[derive(Clone)]
 struct Spec {
     cluster: u128,
@@ -30,9 +30,9 @@ struct Spec {
     token: Token,
     /// Each with its nonce.
     boots: Vec<u64>,
-    /// Where peers are told to find it, if elsewhere.
+    /// Its advertised address, if different.
     announces: Option<Address>,
-    /// Refuse whoever is not at this boot or later.
+    /// If set, every peer is rejected with this.
     refuse: Option<Refusal>,
     refuse_exchange: Option<Refusal>,
 }
@@ -74,7 +74,7 @@ fn address(node: u32) -> Address {
     Address(format!("h{node}:1"))
 }
 
-/// A transport whose handler echoes, and what it was asked.
+/// A transport whose handler echoes, and the requests that it received.
 struct Node {
     transport: Transport,
     asked: Arc<Mutex<Vec<Bytes>>>,
@@ -129,8 +129,8 @@ fn callbacks(
         handle: Arc::new(move |incoming| {
             let asked = Arc::clone(&asked);
             Box::pin(async move {
-                // At the first poll, as whoever sends into a channel, which takes of tokio's budget:
-                // what counts is the order of those.
+                // Consume tokio's budget at the first poll, as a channel send does: the order of first polls is what
+                // counts.
                 tokio::task::consume_budget().await;
                 asked.lock().unwrap().push(incoming.body.clone());
                 match &incoming.body[..] {

@@ -1,8 +1,8 @@
-//! What becomes of requests between two nodes that get on.
+//! Requests between two healthy nodes.
 //!
-//! What becomes of requests to a node that takes leave.
+//! Requests to a draining node.
 //!
-//! How frames leave.
+//! Writing frames.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -154,7 +154,7 @@ async fn nodes_exchange_once_a_second_and_announce_themselves() {
         let count = || a.exchanges.lock().unwrap().len();
         let before = count();
         sleep(Duration::from_secs(10)).await;
-        // Ten that it asked for, and ten that it was asked for.
+        // Ten that it sent, and ten that it received.
         assert!((18..=22).contains(&(count() - before)), "{}", count() - before);
         let announced = b.transport.peer(NodeId(1)).unwrap().announced().unwrap();
         assert_eq!((announced.peer, announced.http.as_str()), (address(1), "http://h1:1"));
@@ -230,7 +230,7 @@ async fn whoever_takes_leave_answers_all_that_it_was_asked() {
         fabric.set_latency(Duration::from_millis(3), Duration::from_millis(9));
         let [a, b] = pair(&fabric).await;
         let began = Instant::now();
-        // Some are being answered, some on their way, and some queued when the word arrives.
+        // Some are in progress, some in flight, and some queued when the go-away arrives.
         let asking = async {
             let (mut asked, mut refused) = (Vec::new(), 0);
             while refused == 0 {
@@ -256,7 +256,7 @@ async fn whoever_takes_leave_answers_all_that_it_was_asked() {
         assert!(began.elapsed() < Duration::from_millis(1_200), "{:?}", began.elapsed());
         let again = fabric.host("h1").connect(&address(2)).await;
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        // It may still ask others.
+        // It can still send requests.
         assert_eq!(b.request(1, "still here").unwrap().await.unwrap(), "still here");
     })
     .await;
@@ -288,7 +288,7 @@ async fn a_leave_without_callers_is_short() {
         let began = Instant::now();
         b.transport.take_leave(began + PATIENCE).await;
         assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
-        // The other end dials in vain, until it is told otherwise.
+        // The peer keeps dialling until it is told to stop.
         a.wait_connected(2, false).await;
     })
     .await;
@@ -375,7 +375,7 @@ fn written(bytes_max: usize) -> Writer {
     let total: usize = frames().iter().map(|frame| HEAD_BYTES + frame.body.len()).sum();
     assert_eq!(outgoing.bytes(), total);
     let mut writer = Writer { bytes_max, taken: Vec::new(), writes: 0, waits: false };
-    // Each time it has to wait it is dropped half way, as a select does.
+    // The future is cancelled whenever it has to wait, as in a select.
     while outgoing.flush(&mut writer).now_or_never().is_none() {}
     assert!(outgoing.is_empty());
     assert_eq!(outgoing.bytes(), 0);
@@ -403,7 +403,7 @@ fn short_writes_go_on_where_they_stopped() {
     }
 }
 
-/// Or its end would stay in the buffer of TLS until another frame is sent.
+/// Otherwise its tail would stay in the TLS buffer until another frame is sent.
 #[tokio::test(start_paused = true)]
 async fn a_frame_waits_until_its_stream_is_flushed() {
     let (near, _far) = tokio::io::duplex(1);

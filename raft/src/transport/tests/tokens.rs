@@ -1,4 +1,4 @@
-//! Who does not know the token learns nothing, is believed nothing and changes nothing.
+//! A peer without the token learns nothing, is not trusted and changes nothing.
 
 use super::token::{self, Transcript};
 use super::*;
@@ -72,8 +72,7 @@ async fn nodes_with_different_tokens_are_told_so_at_both_ends() {
     }
 }
 
-/// A caller that does not know the token hears a challenge and a refusal, which name nobody, whatever
-/// it sends.
+/// A caller that does not know the token gets a challenge and a refusal, which name no node, whatever it sends.
 #[tokio::test(start_paused = true)]
 async fn a_stranger_learns_nothing_and_cannot_repeat_what_it_heard() {
     with_seed(43, async {
@@ -83,7 +82,7 @@ async fn a_stranger_learns_nothing_and_cannot_repeat_what_it_heard() {
         let (presented, to) = (Spec::node(1).presented(), Some(NodeId(2)));
         let hello = Message::Hello(Hello { purpose: Purpose::Requests, to, presented });
         let net = fabric.host("stranger");
-        // What a member would say to the first challenge.
+        // A member's response to the first challenge.
         let mut overheard = None;
         for _ in 0..2 {
             let mut stream = net.connect(&address(2)).await.unwrap();
@@ -137,7 +136,7 @@ async fn an_acceptor_proves_itself_too() {
     .await;
 }
 
-/// The port for nodes knows no users: a user's token is a wrong one there, as none is.
+/// The peer port has no users: a user's token is as wrong there as no token.
 #[tokio::test(start_paused = true)]
 async fn no_kind_of_request_is_served_without_the_token() {
     with_seed(45, async {
