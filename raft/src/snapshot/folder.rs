@@ -24,8 +24,8 @@ pub(super) struct SnapshotFolder {
 impl SnapshotFolder {
     /// Opens the folder at `root`, and creates it, durably, if it is not there.
     ///
-    /// A process that was killed between a rename and its fsync has left a name that a power cut
-    /// may still take back, so all names are made durable before anybody looks at them.
+    /// A process that was killed between a rename and its fsync has left a name that a power cut may still undo, so all
+    /// names are synced before they are read.
     pub(super) fn open(disk: Arc<dyn Disk>, root: &Path) -> io::Result<Self> {
         disk.create_dir_all(root)?;
         if let Some(parent) = root.parent() {
@@ -38,7 +38,7 @@ impl SnapshotFolder {
         Ok(shelf)
     }
 
-    /// Returns the folder at `root` as it stands: nothing is made, and nothing made durable.
+    /// Returns the folder at `root` as it is, without creating or syncing anything.
     pub(super) fn kept(disk: Arc<dyn Disk>, root: &Path) -> Self {
         Self { disk, root: root.to_owned() }
     }
@@ -117,8 +117,7 @@ impl SnapshotFolder {
         let place = self.place(group, position);
         let gone = with_suffix(&place, "gone");
         found(self.disk.remove_dir_all(&gone))?;
-        // Under its own name it must not lose a part and keep the rest, nor may a power cut bring
-        // that name back once the files go.
+        // Rename first: a partly deleted snapshot must never have its published name, not even after a power cut.
         if found(self.disk.rename(&place, &gone))?.is_some() {
             self.disk.sync_dir(&self.group_place(group))?;
             self.disk.remove_dir_all(&gone)?;
@@ -139,7 +138,7 @@ impl SnapshotFolder {
     }
 }
 
-/// Reads a file of a published snapshot, which is damaged where there is none or a larger one.
+/// Reads a file of a published snapshot. A missing or oversized file counts as damage.
 pub(super) fn read_file(
     disk: &dyn Disk,
     path: &Path,
@@ -169,7 +168,7 @@ fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Returns the name of what is beside `place` and not published.
+/// Returns the unpublished name that belongs to `place`.
 pub(super) fn with_suffix(place: &Path, suffix: &str) -> PathBuf {
     place.with_extension(suffix)
 }

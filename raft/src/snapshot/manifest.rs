@@ -1,4 +1,4 @@
-//! What is known of a snapshot as a whole.
+//! The manifest: a snapshot's metadata.
 //!
 //! Layout, all numbers big-endian:
 //!
@@ -14,7 +14,7 @@
 //! The magic, the version and the CRC keep their places in every version, so that a damaged
 //! manifest can be told from one of a version that is not known here.
 //!
-//! The content of snapshots: chunks, each sealed on its own, and the stream that they make.
+//! The content of snapshots: chunks, each with its own checksum, and the stream that they form.
 
 use std::{fmt, io};
 
@@ -46,10 +46,10 @@ pub struct Manifest {
     pub hash: u128,
 }
 
-/// Why some bytes are no manifest.
+/// Why bytes are not a valid manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// They are not those of any manifest, or not all of them, or changed since.
+    /// They are no manifest, or are truncated or altered.
     #[error("the manifest is damaged")]
     Damaged,
     /// They are a manifest that a newer version of this program wrote.
@@ -99,18 +99,18 @@ impl Tally {
         self.hasher.update(chunk);
     }
 
-    /// Returns how many chunks there were.
+    /// Returns the number of chunks so far.
     pub fn chunks(&self) -> u64 {
         self.chunks
     }
 
-    /// Returns the manifest of the chunks there were.
+    /// Returns the manifest of the chunks so far.
     pub fn manifest(&self, group: GroupId, position: LogPosition, membership: Bytes) -> Manifest {
         let hash = self.hasher.digest128();
         Manifest { group, position, membership, chunks: self.chunks, bytes: self.bytes, hash }
     }
 
-    /// Returns whether `manifest` describes the chunks there were.
+    /// Returns whether `manifest` describes the chunks so far.
     pub fn matches(&self, manifest: &Manifest) -> bool {
         (self.chunks, self.bytes, self.hasher.digest128())
             == (manifest.chunks, manifest.bytes, manifest.hash)
@@ -125,7 +125,7 @@ impl fmt::Debug for Tally {
 
 /// Reads all chunks in order, gives them to `each`, and checks the whole against the manifest.
 ///
-/// What `each` was given is the content only once this returns `Ok`: throw it away otherwise.
+/// The chunks passed to `each` are valid only once this returns `Ok`: discard them otherwise.
 pub fn load<E: From<SnapshotError>>(
     reader: &mut dyn SnapshotReader,
     mut each: impl FnMut(Bytes) -> Result<(), E>,
@@ -149,7 +149,7 @@ pub fn verify(reader: &mut dyn SnapshotReader) -> Result<(), SnapshotError> {
     load(reader, |_| Ok(()))
 }
 
-/// Returns `chunk` with a hash that holds for it under this number only.
+/// Returns `chunk` with a hash that is valid only for this chunk number.
 pub(super) fn seal_chunk(number: u64, chunk: &[u8]) -> Vec<u8> {
     assert!(chunk.len() <= CHUNK_BYTES, "a chunk of {} bytes", chunk.len());
     let mut sealed = Vec::with_capacity(SEAL_BYTES + chunk.len());

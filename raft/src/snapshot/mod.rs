@@ -14,11 +14,10 @@
 //!   <root>/<group>/<position>.gone    no longer listed; now its files go
 //! ```
 //!
-//! 1. What is listed was written whole and was durable before it was listed.
-//! 2. What is listed is never changed, also not by reading it.
-//! 3. [`SnapshotError::Damaged`] means that the bytes were read and are not those that were
-//!    written. A disk that does not answer, and a form that this version does not know, is
-//!    [`SnapshotError::Io`]: it never leads to a removal.
+//! 1. A listed snapshot was complete and durable before it was listed.
+//! 2. A listed snapshot is never modified, not even by reading it.
+//! 3. [`SnapshotError::Damaged`] means that the bytes were read and are not those that were written. A disk error or an
+//!    unknown format is [`SnapshotError::Io`]: it never leads to a removal.
 //!
 //! [`SledSnapshots`] keeps each snapshot as a sled database of its own; [`PlainSnapshots`] as plain
 //! files on the [`crate::disk::Disk`] seam, for simulations, where sled cannot run. Both share the
@@ -43,10 +42,10 @@ pub use crate::disk::Thread;
 
 /// Keeps the snapshots of all shards of a node.
 pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
-    /// Returns where the calls below belong, and those of writers and readers.
+    /// Returns the thread for the calls below, and for those of writers and readers.
     fn thread(&self) -> Thread;
-    /// Removes what a crash left half written, of all groups.
-    /// It takes what is being written or read for such, so call it at the start, before either.
+    /// Removes what a crash left half written, in all groups. It would also remove snapshots being written or read, so
+    /// call it at startup, before either.
     fn clean(&self) -> io::Result<()>;
     /// Returns the positions of the published snapshots of `group`, newest first.
     fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>>;
@@ -61,7 +60,7 @@ pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
         group: GroupId,
         position: LogPosition,
     ) -> Result<Box<dyn SnapshotReader>, SnapshotError>;
-    /// Removes a snapshot, published or not. To remove none is no error.
+    /// Removes a snapshot, published or not. A missing one is no error.
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()>;
     /// Returns how many bytes of disk it takes to read the largest published one, if reading takes any.
     fn reading_bytes(&self) -> io::Result<Option<u64>> {
@@ -69,20 +68,20 @@ pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// Takes the chunks of one snapshot.
+/// Writes the chunks of one snapshot.
 pub trait SnapshotWriter: Send {
     /// Adds the next chunk, of at most [`crate::limits::CHUNK_BYTES`].
     fn chunk(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// Makes all chunks and then the manifest durable, and the snapshot visible. Returns only once
-    /// both are. Fails with [`io::ErrorKind::InvalidData`] if the chunks are not those that the
-    /// manifest describes. After an error the snapshot may be listed, and is whole then, but a
-    /// power cut may still take it: do not rely on it before the next start.
+    /// Makes all chunks and then the manifest durable, and the snapshot visible. Returns only once both are. Fails with
+    /// [`io::ErrorKind::InvalidData`] if the chunks are not those that the manifest describes. After an error the
+    /// snapshot may be listed, and is complete then, but a power cut may still lose it: do not rely on it before the
+    /// next start.
     ///
-    /// Returns whether all of it was read back on the way, and found to be right.
+    /// Returns whether all of it was also read back and verified.
     fn publish(self: Box<Self>, manifest: &Manifest) -> io::Result<bool>;
 }
 
-/// Gives the chunks of one snapshot back.
+/// Reads the chunks of one snapshot.
 pub trait SnapshotReader: Send {
     /// Returns the manifest.
     fn manifest(&self) -> &Manifest;
@@ -103,12 +102,12 @@ pub enum SnapshotError {
         /// What does not match.
         what: String,
     },
-    /// The disk did not answer. Nothing is known of the snapshot, so nothing may be deleted.
+    /// An I/O error. Nothing is known of the snapshot, so nothing may be deleted.
     #[error("the snapshots cannot be read: {0}")]
     Io(#[from] io::Error),
 }
 
-/// Why something of a snapshot could not be read, before it is said of which one.
+/// A read failure that is not yet attributed to a snapshot.
 #[derive(Debug)]
 enum ReadFailure {
     /// The bytes were read and are not those that were written; this is what does not match.

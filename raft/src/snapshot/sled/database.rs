@@ -24,8 +24,8 @@ impl Database {
         Self::start(path, &config(path).create_new(true)).map_err(io_error)
     }
 
-    /// Opens a database that is not published: one that was just written, or a copy. It is not sled's to
-    /// remove (`temporary`): sled would do so at one go, and the log would wait.
+    /// Opens an unpublished database: one that was just written, or a copy. Not as `temporary`: sled would remove it
+    /// all at once, which would stall the log.
     pub(super) fn open(path: &Path) -> Result<Self, ReadFailure> {
         Self::start(path, &config(path))
     }
@@ -50,7 +50,7 @@ impl Database {
     pub(super) fn close(mut self) -> io::Result<()> {
         guarded(|| self.db().flush()).map_err(io_error)?;
         self.drop_db().map_err(io_error)?;
-        // A thread of sled's that still works on the files holds on to its locked descriptor.
+        // A sled thread that is still working on the files keeps the locked descriptor open.
         File::open(self.path.join("db"))?.lock()
     }
 
@@ -83,8 +83,8 @@ impl fmt::Debug for Database {
     }
 }
 
-/// Returns how all databases are opened: with a small cache, since each chunk is touched once, and
-/// without the thread that flushes now and then.
+/// Returns how all databases are opened: with a small cache, since each chunk is touched once, and without the periodic
+/// flush thread.
 fn config(path: &Path) -> sled::Config {
     sled::Config::new()
         .path(path)
@@ -106,7 +106,7 @@ pub(super) fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, Re
     }
 }
 
-/// Says of each of sled's errors whether it tells of damage. Only one does.
+/// Classifies sled's errors. Only one of them indicates damage.
 pub(super) fn failure(error: sled::Error) -> ReadFailure {
     match error {
         sled::Error::Corruption { .. } => ReadFailure::Damaged(error.to_string()),
@@ -117,7 +117,7 @@ pub(super) fn failure(error: sled::Error) -> ReadFailure {
     }
 }
 
-/// Returns the failure of something that reads nothing back.
+/// Converts the failure of a call that reads nothing back.
 fn io_error(failure: ReadFailure) -> io::Error {
     match failure {
         ReadFailure::Damaged(what) => io::Error::other(what),

@@ -14,42 +14,39 @@
 //!
 //! # What sled writes
 //!
-//! sled keeps up to 16 rows in a page, writes a page anew after ten changes, and both halves of one that it
-//! splits. Rows that come one after the other are written almost four times so. Therefore each gets its key
-//! first, with nothing in it, and its bytes once [`ROWS_BEHIND`] keys have followed: its page was split by then
-//! and has eight keys, so that eight changes complete it. What is written is a tenth more than the rows.
+//! sled keeps up to 16 rows in a page, and rewrites a page after ten changes, and both halves on a split. Sequential
+//! inserts are thus written almost four times. So each row is first inserted with an empty value, and filled once
+//! [`ROWS_BEHIND`] keys have followed: its page has split by then and has eight keys, so eight changes complete it.
+//! That writes a tenth more than the rows.
 //!
 //! sled 0.34.7 needs five workarounds, each for behaviour seen in its source and some also in runs:
 //!
 //! 1. Its `flush` is no fsync. So once a database is written and closed, we fsync each of its
 //!    files and directories ourselves, and publish only then.
-//! 2. To open a database is to write to it. sled zeroes what it takes for a torn tail, and takes
-//!    for torn what it merely failed to read; a process killed in the middle leaves a
-//!    `*.generating` file with which no later open succeeds. So a published database is never
-//!    opened. Its files are copied, without any `*.generating`, and sled gets the copy, which is
-//!    removed with the reader. That also lets two readers share a snapshot.
-//! 3. Damaged files make it panic, also on threads of its own that the process then lacks for
-//!    ever. So the seal is checked while the files are copied, and sled never sees a byte that was
-//!    not written. It follows that whatever makes sled panic then is no damage: such a panic is
-//!    reported as [`SnapshotError::Io`], and nothing is removed for it.
+//! 2. Opening a database writes to it. sled zeroes what it considers a torn tail, including what it merely failed to
+//!    read; a process killed in the middle leaves a `*.generating` file with which no later open succeeds. So a
+//!    published database is never opened. Its files are copied, without any `*.generating`, and sled gets the copy,
+//!    which is removed with the reader. That also lets two readers share a snapshot.
+//! 3. Damaged files make it panic, also on its own threads, which the process then loses for good. So the seal is
+//!    checked during the copy, and sled never sees a damaged byte. Any remaining panic therefore does not indicate
+//!    damage: it is reported as [`SnapshotError::Io`], and nothing is removed for it.
 //! 4. Its threads may write on after its last handle is dropped. So we wait until its lock on the
 //!    database is free before we seal.
-//! 5. Its cache is no bound on its memory. It keeps at least 256 pages, of up to 16 values each, and
-//!    lets none go before a few thousand accesses: with a chunk for a value it held whole snapshots.
-//!    So chunks are cut into rows, and those pages are small.
+//! 5. Its cache size does not bound its memory. It keeps at least 256 pages of up to 16 values each, and evicts none
+//!    before a few thousand accesses: with one chunk per value it held whole snapshots. So chunks are split into rows,
+//!    which keeps those pages small.
 //!
 //! Reading thus takes as much disk again as the snapshot has, and fails with
 //! [`io::ErrorKind::StorageFull`] where that is not free.
 //!
-//! Before it is published a database may be opened, so that is when it is read back. It counts if sled has left
-//! the files as they were when it had opened them: then what was read is what is sealed.
+//! A database may be opened before it is published, so that is when it is read back. The check counts only if sled has
+//! left the files unchanged since opening them: then what was read is what is sealed.
 //!
-//! # Beside the log
+//! # Sharing the device with the log
 //!
-//! The log's syncs wait for whatever the device does, and a snapshot is large. So nothing of one goes to
-//! the device at once. sled writes a database in pieces of 512 KiB and waits for each. It syncs a copy
-//! when it opens it: by then all pieces are on the disk, for each is synced before the next is copied.
-//! And what is removed is shortened bit by bit before its names go ([`RealDisk`]).
+//! The log's syncs queue behind all other I/O, and a snapshot is large, so it never goes to the device all at once.
+//! sled writes a database in pieces of 512 KiB and waits for each. It syncs a copy when it opens it, but each piece was
+//! already synced before the next was copied. Files are truncated gradually before they are unlinked ([`RealDisk`]).
 
 mod database;
 mod seal;
@@ -98,10 +95,10 @@ pub struct SledSnapshots {
     scratch: Option<PathBuf>,
     /// Numbers the copies, so that readers do not share them.
     copies: AtomicU64,
-    /// Held for reading while a snapshot is copied, and for writing while one is removed: a copy must not
-    /// find its original shortened, and take it for damaged.
+    /// Held for reading while a snapshot is copied, and for writing while one is removed: a copy must not mistake a
+    /// truncated original for a damaged one.
     copying: RwLock<()>,
-    /// Held while a copy is written: two at once would both find the room that is there for one.
+    /// Held while a copy is written: two at once could both pass the space check when only one fits.
     one_copy: Mutex<()>,
 }
 
@@ -113,8 +110,8 @@ impl SledSnapshots {
         Ok(Self { shelf, scratch: None, copies, copying, one_copy: Mutex::default() })
     }
 
-    /// Returns the snapshots below `root`, to be read alone. Nothing there changes: copies are made in
-    /// the directory `scratch`.
+    /// Returns the snapshots below `root`, read-only. Nothing there changes: copies are made in the directory
+    /// `scratch`.
     pub fn kept(root: &Path, scratch: &Path) -> Self {
         let shelf = SnapshotFolder::kept(Arc::new(ProtectedDisk::new(root)), root);
         let (copies, copying) = (AtomicU64::new(0), RwLock::default());
@@ -209,12 +206,12 @@ struct SledWriter {
     group: GroupId,
     position: LogPosition,
     tally: Tally,
-    /// Rows whose keys alone are in the database yet.
+    /// Rows whose keys are inserted, but not yet their values.
     rows: VecDeque<(Vec<u8>, Vec<u8>)>,
 }
 
 impl SledWriter {
-    /// Puts the oldest rows in, until so many are left.
+    /// Inserts the oldest rows, until this many are left.
     fn put_rows(&mut self, left: usize) -> io::Result<()> {
         while left < self.rows.len()
             && let Some((key, bytes)) = self.rows.pop_front()
@@ -255,16 +252,15 @@ impl SnapshotWriter for SledWriter {
     }
 }
 
-/// Reads a closed database where it stands, and checks all of it. Returns the hash of its files as they were
-/// when sled had opened them.
+/// Reads a closed database in place, and checks all of it. Returns the hash of its files as they were when sled had
+/// opened them.
 fn read_back(disk: &dyn Disk, place: &Path, manifest: &Manifest) -> io::Result<u128> {
     let files = Files::below(disk, place)?;
     let open = || {
         let opened = SledReader::open(place, manifest.group, manifest.position, None);
         opened.map_err(|failure| failure.of(manifest.group, manifest.position))
     };
-    // When it is opened for the first time sled clears what it left behind the end, and may split the last
-    // page.
+    // On the first open, sled clears what it left past the end, and may split the last page.
     open()?.database.close()?;
     files.keep_alone(disk, place)?;
     let mut reader = open()?;
@@ -331,7 +327,7 @@ impl SnapshotReader for SledReader {
     }
 }
 
-/// A directory that goes with its owner, unless it was renamed by then.
+/// A directory that is removed on drop, unless it was renamed by then.
 #[derive(Debug)]
 struct Scratch(PathBuf);
 

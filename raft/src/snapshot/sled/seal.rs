@@ -71,7 +71,7 @@ pub(super) fn copy_unsynced(disk: &dyn Disk, from: &Path, to: &Path) -> io::Resu
     disk.create(&to.join(SEAL))?.write_at(&encode(hash), 0)
 }
 
-/// Refuses what would fill the disk: the log needs the room more than a reader does.
+/// Refuses a copy that would fill the disk: the log needs the space more than a reader does.
 fn check_room(disk: &dyn Disk, directory: &Path, needed_bytes: u64) -> io::Result<()> {
     let free_bytes = disk.space(directory)?.free_bytes;
     if free_bytes < needed_bytes {
@@ -123,7 +123,7 @@ fn hash_bytes(
     }
 }
 
-/// What is part of a database, by path, sorted.
+/// The files of a database, sorted by path.
 pub(super) struct Files {
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
@@ -160,15 +160,15 @@ impl Files {
         hash(disk, directory, &self.files, None)
     }
 
-    /// Removes what has been added to them since: sled notes where its pages are, to find them sooner.
+    /// Removes files added since: sled saves its page locations to speed up the next open.
     pub(super) fn keep_alone(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
         let now = Self::below(disk, directory)?.files.into_iter();
         now.filter(|path| !self.files.contains(path)).try_for_each(|path| disk.remove_file(&path))
     }
 }
 
-/// Returns whether the file is part of the database. One that sled was still generating is not:
-/// all it does is to keep the database from being opened.
+/// Returns whether the file is part of the database. One that sled was still generating is not: it only prevents the
+/// database from opening.
 fn is_part(path: &Path) -> bool {
     let is_seal = path.file_name().is_some_and(|name| name == SEAL);
     let is_unfinished = path.extension().is_some_and(|suffix| suffix == "generating");

@@ -1,4 +1,4 @@
-//! Kills, damage and sled's own ways.
+//! Kills, damage and sled's quirks.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -90,7 +90,7 @@ fn a_database_takes_little_more_than_its_rows_and_is_read_back() {
     verify(&mut *snapshots.read(GROUP, at(1)).unwrap()).unwrap();
 }
 
-/// sled alone does not get over such a file.
+/// sled cannot recover from such a file by itself.
 #[test]
 fn a_half_generated_file_does_not_brick_the_snapshot() {
     let directory = tempfile::tempdir().unwrap();
@@ -131,8 +131,8 @@ fn every_flipped_bit_and_missing_file_is_found() {
     damaged(snapshots.read(GROUP, at(1)).map(drop), "seal");
 }
 
-/// Chunks that are one row each, as they were before there were rows, are read all the same. Of
-/// many of those, sled puts some of its pages into files of their own.
+/// Chunks of one row each, as written before rows existed, are still readable. With many of them, sled puts some pages
+/// into separate files.
 #[test]
 fn large_values_are_sealed_too() {
     let directory = tempfile::tempdir().unwrap();
@@ -231,7 +231,7 @@ fn failure_kind(failure: ReadFailure) -> &'static str {
     }
 }
 
-/// sled needs a real disk, but not the way from a closed database to a published one.
+/// sled needs a real disk, but publishing a closed database does not.
 #[test]
 fn a_power_cut_takes_nothing_of_a_sealed_database() {
     for seed in 0..200 {
@@ -252,7 +252,7 @@ fn a_power_cut_takes_nothing_of_a_sealed_database() {
     }
 }
 
-/// A device that has much to write, or to forget, has no time for the log.
+/// A device that is busy writing or trimming stalls the log.
 #[test]
 fn the_disk_gets_a_copy_piece_by_piece() {
     const PIECES: usize = 5;
@@ -276,7 +276,7 @@ fn removed_snapshots_free_disk_space_piece_by_piece() {
 
     let reader = snapshots.read(GROUP, at(1)).unwrap();
     let copy = place.with_file_name(debris(&snapshots).remove(0));
-    // Whoever has a file open sees what became of it before its name went.
+    // An open handle shows what happened to a file before it was unlinked.
     let [copy, published] = [copy, place].map(|place| fs::File::open(place.join("db")).unwrap());
     let len_bytes = |file: &fs::File| file.metadata().unwrap().len();
     assert!(FREED_BYTES_MAX < len_bytes(&copy));

@@ -1,4 +1,4 @@
-//! What both kinds of snapshots promise alike, and samples for all tests of snapshots.
+//! The contract of both snapshot stores, and samples for all snapshot tests.
 //!
 //! The bytes of manifests.
 //!
@@ -69,7 +69,7 @@ pub(super) fn contents(
     Ok(chunks)
 }
 
-/// Returns the indexes of what is listed, which are all of them whole.
+/// Returns the indexes of the listed snapshots, all of which must be intact.
 #[track_caller]
 pub(super) fn whole(snapshots: &dyn Snapshots, bytes_max: usize, context: &str) -> Vec<u64> {
     let positions = snapshots.list(GROUP).expect("a list");
@@ -330,7 +330,7 @@ fn published_snapshots_survive_and_others_never_show() {
     }
 }
 
-/// Publishes the snapshot at 2 and removes the one at 1. Returns which of both is done.
+/// Publishes the snapshot at 2 and removes the one at 1. Returns which of the two completed.
 fn replace(disk: &SimDisk) -> (bool, bool) {
     let Ok(snapshots) = PlainSnapshots::open(Arc::new(disk.clone()), Path::new(ROOT)) else {
         return (false, false);
