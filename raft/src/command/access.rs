@@ -9,7 +9,7 @@ use crate::codec::{Encode, layout};
 /// All users and roles of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Users {
-    /// How often they were changed.
+    /// Incremented by every change.
     pub version: u64,
     /// The roles, by name.
     pub roles: BTreeMap<String, Arc<Grant>>,
@@ -24,13 +24,13 @@ pub struct User {
     pub is_enabled: bool,
     /// Its roles.
     pub roles: BTreeSet<String>,
-    /// What it is granted besides, by `ACL SETUSER`.
+    /// Its direct grants, from `ACL SETUSER`.
     pub own: Arc<Grant>,
     /// One salt for all its passwords, so that a login costs one hash.
     pub salt: [u8; 16],
     /// Its passwords.
     pub passwords: BTreeSet<SecretHash>,
-    /// Its tokens. While one replaces another, both have the same name.
+    /// Its tokens. During a rotation, the old and the new one have the same name.
     pub tokens: Vec<UserToken>,
 }
 
@@ -52,7 +52,7 @@ pub struct SecretHash(pub [u8; 32]);
 /// What a role allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
-    /// Everything, whatever the other fields say: who manages users can grant itself the rest.
+    /// Everything, whatever the other fields say: a user manager could grant itself the rest.
     pub is_admin: bool,
     /// Prefixes of keys that may be read.
     pub read: Vec<String>,
@@ -62,7 +62,7 @@ pub struct Grant {
     pub watch: Vec<String>,
     /// Prefixes of channels that may be published and subscribed to.
     pub channels: Vec<String>,
-    /// By which commands: `+@all`, `-@scripting`, `+get`. The last rule that names a command decides.
+    /// Command rules: `+@all`, `-@scripting`, `+get`. The last rule that names a command decides.
     pub commands: Vec<String>,
 }
 
@@ -92,7 +92,7 @@ impl User {
 }
 
 impl Users {
-    /// Returns what a user is granted, by its roles and by itself.
+    /// Returns a user's rights, from its roles and its direct grants.
     pub fn rights(&self, user: &User) -> Rights {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         Rights(roles.chain([&user.own]).cloned().collect())

@@ -30,37 +30,37 @@ use crate::types::{Key, Revision};
 /// A call of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Call {
-    /// Its number, which it has for ever.
+    /// Its permanent number.
     pub operation: u16,
-    /// The words behind its name.
+    /// The arguments after its name.
     pub words: Vec<Bytes>,
 }
 
-/// Several calls, carried out one after another with nothing between them. All keys are in one slot.
+/// Several calls, executed in order without interleaving. All keys are in one slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// The revision that keys must still have; 0: there must be no such key. Otherwise nothing is done, and
-    /// the answer is nil.
+    /// The revision that keys must still have; 0: there must be no such key. Otherwise nothing runs, and the reply is
+    /// nil.
     pub watched: Vec<(Key, Revision)>,
-    /// Most bytes of what they answer together: one that would pass it is not carried out. It is in the
-    /// entry, for replicas must agree (D4).
+    /// Most bytes of all replies together: a call that would exceed it is not executed. It is in the entry because
+    /// replicas must agree (D4).
     pub output_bytes_max: u32,
-    /// Most items of collections that each call looks at.
+    /// Most collection items that each call scans.
     pub looks_max: u32,
-    /// What calls draw from that choose at random.
+    /// The seed for calls that choose at random.
     pub seed: u64,
-    /// The calls. Each answers for itself: one that fails does not undo the others.
+    /// The calls. Each has its own reply: one that fails does not undo the others.
     pub calls: Vec<Call>,
-    /// What scripts among them may do, for the leader that runs them. `None`: everything.
+    /// The permissions of scripts among them, for the leader that runs them. `None`: unrestricted.
     pub script_rights: Option<Rights>,
 }
 
-/// What an operation answers.
+/// The reply of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// There is nothing.
+    /// No value.
     Nil,
-    /// It is done, and there is nothing to say about it.
+    /// Success, without a value.
     Done,
     /// A number, a count or a flag.
     Integer(i64),
@@ -68,23 +68,23 @@ pub enum Output {
     Bytes(Bytes),
     /// A word, such as `string`.
     Status(Cow<'static, str>),
-    /// Several answers.
+    /// Several replies.
     List(Vec<Self>),
-    /// Names and what belongs to them.
+    /// Names with their values.
     Map(Vec<(Self, Self)>),
-    /// Things that come in pairs, in an order.
+    /// An ordered list of pairs.
     Pairs(Vec<(Self, Self)>),
-    /// What belongs to each of several names: a map, or where there is none a list of pairs.
+    /// Values by name: a map, or a list of pairs if the protocol has no maps.
     Named(Vec<(Self, Self)>),
-    /// Several answers, each of them once and in no order.
+    /// Distinct replies, unordered.
     Set(Vec<Self>),
     /// A number that may have a fraction, as its text.
     Number(String),
-    /// It was not carried out. The text begins with a word for programs, as in `WRONGTYPE ...`.
+    /// It was not executed. The text begins with an error code, as in `WRONGTYPE ...`.
     Failed(String),
-    /// A script answers with this error. What it wrote stands.
+    /// An error reply of a script. Its writes are kept.
     Error(String),
-    /// A script answers, and has messages published. Who gets this sees to it, and passes the answer on.
+    /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
     Publishing(Box<Self>, Vec<Published>),
 }
 
@@ -95,12 +95,12 @@ pub struct Published {
     pub is_sharded: bool,
     /// The channel's name.
     pub channel: Bytes,
-    /// What it says.
+    /// The message.
     pub payload: Bytes,
 }
 
 impl Published {
-    /// Returns how many bytes it takes in an answer.
+    /// Returns how many bytes it takes in a reply.
     pub fn bytes(&self) -> usize {
         1 + 4 + self.channel.len() + 4 + self.payload.len()
     }
@@ -124,7 +124,7 @@ const NAMED: u8 = 13;
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
 
-/// Lists within lists, at most: as deep as a script may answer.
+/// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
 
 impl Call {
@@ -136,7 +136,7 @@ impl Call {
 
 /// The calls of a batch or of a forwarded query.
 pub const CALLS: List = List::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
-/// The answers to calls, or none if a watched key had changed.
+/// The replies to calls, or none if a watched key had changed.
 pub const OUTPUTS: Optional<List> = Optional(LIST32);
 
 // `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
@@ -171,12 +171,12 @@ impl From<&Key> for Output {
 }
 
 impl Output {
-    /// Returns a number of things.
+    /// Returns a count.
     pub fn count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).expect("what is in memory is counted in 64 bits"))
     }
 
-    /// Returns how many bytes it has, about.
+    /// Returns its approximate size in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Nil | Self::Done | Self::Integer(_) => 9,

@@ -10,43 +10,43 @@ use std::str::FromStr;
 
 use crate::codec::{DecodeError, Encode, Sink, Source, layout};
 
-/// Which keys go when room must be made, by the names that Redis has for it. The numbers are in logs.
+/// Eviction policies, named as in Redis. The numbers are in logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Policy {
     /// None: writes that grow the data are refused.
     #[default]
     NoEviction = 0,
-    /// Those that are used least.
+    /// The least frequently used keys.
     AllKeysLfu = 1,
-    /// Those with a time to live that are used least.
+    /// The least frequently used keys with a TTL.
     VolatileLfu = 2,
     /// Those that expire next.
     VolatileTtl = 3,
-    /// Those that were not used for longest.
+    /// The least recently used keys.
     AllKeysLru = 4,
-    /// Those with a time to live that were not used for longest.
+    /// The least recently used keys with a TTL.
     VolatileLru = 5,
-    /// Any.
+    /// Random keys.
     AllKeysRandom = 6,
-    /// Any with a time to live.
+    /// Random keys with a TTL.
     VolatileRandom = 7,
-    /// New keys that nobody has used, before others. Redis has no such policy.
+    /// Unused new keys first. Redis has no such policy.
     AllKeysS3Fifo = 8,
-    /// The same, of those with a time to live.
+    /// The same, among keys with a TTL.
     VolatileS3Fifo = 9,
 }
 
-/// By what it is chosen which keys go.
+/// How keys are ranked for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     /// How often they are used.
     Lfu,
-    /// How lately they were.
+    /// How recently they were used.
     Lru,
     /// Whether they were used soon after they were created, and since.
     S3Fifo,
-    /// Chance.
+    /// At random.
     Random,
     /// When they expire.
     Ttl,
@@ -102,7 +102,7 @@ impl Policy {
         }
     }
 
-    /// Returns by what it chooses. `None`: nothing goes.
+    /// Returns its ranking. `None`: it evicts nothing.
     pub fn order(self) -> Option<Order> {
         match self {
             Self::NoEviction => None,
@@ -114,7 +114,7 @@ impl Policy {
         }
     }
 
-    /// Whether keys without a time to live may go, too.
+    /// Whether it also evicts keys without a TTL.
     pub fn takes_all(self) -> bool {
         matches!(
             self,
@@ -131,7 +131,7 @@ impl Policy {
         }
     }
 
-    /// Whether it goes by how keys are used.
+    /// Whether it needs usage counts.
     pub fn counts_uses(self) -> bool {
         matches!(self.order(), Some(Order::Lfu | Order::Lru | Order::S3Fifo))
     }
@@ -160,16 +160,16 @@ impl FromStr for Policy {
     }
 }
 
-/// Room that an entry makes.
+/// The eviction that an entry performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eviction {
-    /// Which keys go on a full node. Namespaces over their quota evict by their own policies in any case.
+    /// The policy for a full node. Namespaces over their quota evict by their own policies in any case.
     pub policy: Policy,
-    /// How many bytes the shard may count once the entry was applied.
+    /// The shard's byte limit after the entry is applied.
     pub bytes_max: u64,
     /// How many keys it removes at most. Replicas of different versions must agree on it.
     pub keys_max: u32,
-    /// The hashes of keys that clients have read since, as [`crate::data::keyspace::uses::hash`] makes them.
+    /// The hashes of keys that clients have read since the last report, from [`crate::data::keyspace::uses::hash`].
     pub reads: Vec<u32>,
     /// The same for namespaces that count uses, each with the index of its namespace.
     pub namespace_reads: Vec<(u8, u32)>,

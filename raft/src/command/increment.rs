@@ -4,36 +4,36 @@
 
 use crate::types::{Key, LogTime, TtlMs};
 
-/// Adds to the number under a key. Nothing changes where there is none, or the sum is not allowed.
+/// Adds to the number under a key. Nothing changes if the value is no number, or the sum is not allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Increment {
     /// The key.
     pub key: Key,
     /// How much is added.
     pub by: i64,
-    /// What it is added to where there is no such key.
+    /// The starting value for a missing key.
     pub initial: i64,
-    /// The sum must not be less.
+    /// The lower bound of the sum.
     pub min: Option<i64>,
-    /// The sum must not be more.
+    /// The upper bound of the sum.
     pub max: Option<i64>,
-    /// How long the key lives.
+    /// The key's TTL.
     pub life: Life,
 }
 
 /// What an increment does to the deadline of its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Life {
-    /// Nothing: a key that it creates lives for ever.
+    /// Nothing: a key that it creates has no TTL.
     #[default]
     Kept,
-    /// A key that it creates lives so long; one that is there keeps its deadline, or none.
+    /// A key that it creates gets this TTL; an existing key keeps its deadline, or none.
     OfCreated(TtlMs),
-    /// The key lives so long from now on, whatever it had before.
+    /// The key gets this TTL from now, whatever it had before.
     Renewed(TtlMs),
 }
 
-/// A number that was counted and stored.
+/// The result of a successful increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counted {
     /// The sum.
@@ -44,22 +44,22 @@ pub struct Counted {
     pub deadline: Option<LogTime>,
 }
 
-/// Why a number was not counted. Nothing changed.
+/// Why an increment failed. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Uncounted {
-    /// What is stored is no integer of 64 bits in its one decimal form.
+    /// The value is not a 64-bit integer in canonical decimal form.
     #[error("what is stored there is no integer")]
     NotANumber,
-    /// The sum would be less than the least or more than the most that is allowed.
+    /// The sum would be outside the bounds.
     #[error("the sum would pass the bound; the number is {current}")]
     PastBound {
-        /// The number as it is.
+        /// The current value.
         current: i64,
     },
-    /// The sum has no place in 64 bits.
+    /// The sum overflows 64 bits.
     #[error("the sum would not fit into 64 bits; the number is {current}")]
     Overflow {
-        /// The number as it is.
+        /// The current value.
         current: i64,
     },
 }

@@ -8,7 +8,7 @@ use crate::types::Value;
 /// All libraries of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Libraries {
-    /// How often they were changed.
+    /// Incremented by every change.
     pub version: u64,
     /// The libraries. No two have a function of the same name.
     pub by_name: BTreeMap<String, Library>,
@@ -28,14 +28,14 @@ pub struct Library {
 pub struct Function {
     /// Its name.
     pub name: String,
-    /// What it says of itself; often nothing.
+    /// Its description; often empty.
     pub description: String,
     /// Its flags, such as `no-writes`.
     pub flags: Vec<String>,
 }
 
 impl Libraries {
-    /// Finds a function by its name, in whatever case.
+    /// Finds a function by name, ignoring case.
     pub fn find(&self, name: &[u8]) -> Option<(&Library, &Function)> {
         self.by_name.values().find_map(|library| {
             let mut functions = library.functions.iter();

@@ -10,69 +10,69 @@ use crate::types::{NodeId, OperationId, ReplicaId, ShardId};
 /// What an operator asks of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Takes a new node in.
+    /// Adds a node.
     Add {
         /// Where it is.
         addresses: Addresses,
         /// The zone it is in. Empty: none.
         zone: String,
     },
-    /// Takes a new node in, which gets the replicas of `node`; then that one goes.
+    /// Adds a node that takes over the replicas of `node`, which is then removed.
     Replace {
-        /// Who goes.
+        /// The node to remove.
         node: NodeId,
         /// Where the new one is.
         addresses: Addresses,
         /// The zone it is in. Empty: none.
         zone: String,
     },
-    /// Moves the node's replicas elsewhere, then takes it off the map.
+    /// Moves the node's replicas elsewhere, then removes it from the map.
     Remove {
         /// Which one.
         node: NodeId,
     },
-    /// Has the node lead nothing and get no more replicas. It keeps those it has.
+    /// The node leads no shard and gets no more replicas. It keeps those it has.
     Drain {
         /// Which one.
         node: NodeId,
     },
-    /// Takes a drain back.
+    /// Undoes a drain.
     Undrain {
         /// Which node.
         node: NodeId,
     },
-    /// Begins no more changes of any shard's members.
+    /// Starts no more membership changes of any shard.
     Pause,
-    /// Goes on with them.
+    /// Resumes them.
     Resume,
 }
 
-/// A change of the map that is right for one version of it alone.
+/// A change of the map that is valid for only one version of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Begins an operation, which gets the number of the version that this makes.
+    /// Begins an operation, numbered by the map version that this creates.
     Begin {
         /// What is asked for.
         request: Request,
-        /// Who asks, and why, in the words of the operator.
+        /// Who asks, and why: free text from the operator.
         by: String,
         /// How many ended operations are remembered at most.
         history_max: u16,
     },
-    /// Has the replicas of a shard be on these nodes, the one that should lead first. The same nodes
-    /// in another order are a new preference, which is in force at once.
+    /// Places a shard's replicas on these nodes, preferred leader first. The same nodes in another order are a new
+    /// preference, which takes effect at once.
     Place {
         /// Which shard.
         shard: ShardId,
         /// Its nodes: at least one, and none twice.
         nodes: Vec<NodeId>,
     },
-    /// Has the change of a shard's members be taken back, unless it has come to its end.
+    /// Rolls back a shard's membership change, unless it has completed.
     TakeBack {
         /// Which shard.
         shard: ShardId,
     },
-    /// Takes a node off the map that has nothing any more, or could not join.
+    /// Removes a node from the map that has no replicas left, or could not join.
     Forget {
         /// Which one.
         node: NodeId,
@@ -86,13 +86,13 @@ pub enum Decision {
     },
 }
 
-/// New members of a shard's group, on their way.
+/// A pending membership change of a shard's group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipChange {
-    /// The version of the map that began it: no two changes have the same.
+    /// The map version that began it, which identifies it.
     pub number: u64,
-    /// The replicas that are to vote, the one that should lead first.
+    /// The target voters, preferred leader first.
     pub replicas: Vec<ReplicaId>,
-    /// Whether the old ones are to stay after all, if they still can.
+    /// Whether it is to be rolled back, if that is still possible.
     pub taken_back: bool,
 }

@@ -10,41 +10,40 @@ use super::membership::Decision;
 use super::namespace::Namespaces;
 use crate::types::{ClusterId, Epoch, GroupId, NodeId, Release, ReplicaId, ShardId, Slot};
 
-/// A change of the cluster's map. Each may come more than once: what it asks for then holds
-/// already, and it changes nothing.
+/// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaCommand {
-    /// Writes the first map. Void if there is one.
+    /// Writes the first map. Ignored if there is one.
     Bootstrap(Bootstrap),
-    /// Notes that a group has applied its first `Own`, and serves. Void unless this very group is
-    /// being created under this epoch.
+    /// Notes that a group has applied its first `Own`, and serves. Ignored unless this group is being created under
+    /// this epoch.
     Activate {
         /// The group.
         group: GroupId,
         /// The epoch of its record.
         epoch: Epoch,
     },
-    /// Notes where a node can be reached now. Void if the node is unknown.
+    /// Notes where a node can be reached now. Ignored if the node is unknown.
     Announce {
         /// The node.
         node: NodeId,
         /// Where.
         addresses: Addresses,
     },
-    /// Notes in which zone a node is. Void if the node is unknown.
+    /// Notes in which zone a node is. Ignored if the node is unknown.
     Zone {
         /// The node.
         node: NodeId,
         /// Its name. Empty: none.
         zone: String,
     },
-    /// Notes that a new node has taken its place. Void unless it is on its way.
+    /// Records that a new node has joined. Ignored unless it is joining.
     Joined {
         /// The node.
         node: NodeId,
     },
-    /// Notes that the members of a shard are what a change asked for, or are the old ones for good.
-    /// Void unless that very change is on its way.
+    /// Records that a shard's membership change has completed, or was rolled back for good. Ignored unless that change
+    /// is pending.
     Changed {
         /// The shard.
         shard: ShardId,
@@ -53,18 +52,18 @@ pub enum MetaCommand {
         /// Whether the new members vote now.
         made: bool,
     },
-    /// Notes that every node runs this release or a later one, so that what came with it may be used.
-    /// Void unless it is later than the one noted.
+    /// Records that every node runs this release or a later one, which enables its features. Ignored unless it is later
+    /// than the recorded one.
     Release(Release),
-    /// Says which keys go when a node is full. Only where each replica knows it.
+    /// Sets the eviction policy for a full node. Only if every replica supports it.
     Evict(Policy),
-    /// Replaces users and roles. Void unless they are the next version. Only where each replica knows it.
+    /// Replaces users and roles. Ignored unless they are the next version. Only if every replica supports it.
     Users(Arc<Users>),
     /// Replaces the libraries of functions, in the same way.
     Libraries(Arc<Libraries>),
-    /// Replaces the namespaces. Void unless they are newer. Data shards are told this, too.
+    /// Replaces the namespaces. Ignored unless they are newer. Also sent to data shards.
     Namespaces(Arc<Namespaces>),
-    /// Carries out a decision. Void on any other map than the one it was made on.
+    /// Applies a decision. Ignored unless the map is still the one it was based on.
     Decide {
         /// The version of that map.
         at: Epoch,
@@ -90,7 +89,7 @@ pub struct Bootstrap {
 pub struct Addresses {
     /// By its peers: `host:port`.
     pub peer: String,
-    /// By clients: a URL. Empty until the node has said it.
+    /// By clients: a URL. Empty until the node has announced it.
     pub http: String,
 }
 
@@ -101,7 +100,7 @@ pub struct ShardRecord {
     pub group: GroupId,
     /// Whether the group exists.
     pub phase: Phase,
-    /// The group's replicas. The first should lead; of those that can, the one that comes first.
+    /// The group's replicas, in order of leader preference: the first that can lead should.
     pub replicas: Vec<ReplicaId>,
     /// The slots that the shard owns. None: the meta shard.
     pub slots: Vec<RangeInclusive<Slot>>,
@@ -109,7 +108,7 @@ pub struct ShardRecord {
     pub epoch: Epoch,
 }
 
-/// How far a group has come.
+/// The creation phase of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// It may or may not exist yet; it has not been seen to own its slots.

@@ -32,10 +32,9 @@ pub struct Entry {
     pub stamp: LogTime,
     /// How many expired keys the entry removes at most.
     pub expired_max: u32,
-    /// What room it makes once its commands were carried out. Only where each replica knows it.
+    /// The eviction to run after its commands. Only if every replica supports it.
     pub eviction: Option<Eviction>,
-    /// At most [`crate::limits::ENTRY_COMMANDS_MAX`], applied in order. None: a tick, which only
-    /// moves the time on.
+    /// At most [`crate::limits::ENTRY_COMMANDS_MAX`], applied in order. None: a tick, which only advances the time.
     pub commands: Vec<Command>,
 }
 
@@ -48,7 +47,7 @@ pub enum Command {
         key: Key,
         /// Its new value.
         value: Value,
-        /// How long it lives from the entry's time on. `None`: for ever, whatever it had before.
+        /// Its TTL from the entry's time. `None`: no expiry, whatever it had before.
         ttl: Option<TtlMs>,
         /// What must hold for the key.
         condition: Condition,
@@ -60,8 +59,8 @@ pub enum Command {
         /// What must hold for the key.
         condition: Condition,
     },
-    /// Makes the shard the owner of exactly these slots. Void unless `epoch` is higher than that
-    /// of the last one applied.
+    /// Makes the shard the owner of exactly these slots. Ignored unless `epoch` is higher than that of the last one
+    /// applied.
     Own {
         /// Ascending, neither empty nor touching ranges.
         slots: Vec<RangeInclusive<Slot>>,
@@ -72,14 +71,14 @@ pub enum Command {
     Meta(MetaCommand),
     /// Adds to a number.
     Increment {
-        /// What to add to which. Boxed, for commands are moved about, and most are puts.
+        /// The key and the amount. Boxed, because commands are moved often and most are puts.
         increment: Box<Increment>,
         /// What must hold for the key.
         condition: Condition,
     },
-    /// Takes several steps at once, or none.
+    /// Runs several steps atomically.
     Transact(Box<Transaction>),
-    /// Carries out operations of [`crate::data`]. Only where each replica knows them.
+    /// Runs operations of [`crate::data`]. Only if every replica supports them.
     Run(Box<Batch>),
 }
 
@@ -97,10 +96,10 @@ pub enum Condition {
     RevisionIs(Revision),
 }
 
-/// The answer to one command.
+/// The reply to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// What came of it.
+    /// Its result.
     pub result: CommandResult,
     /// The shard's count of mutations right after the command.
     pub applied: Revision,
@@ -108,7 +107,7 @@ pub struct Reply {
     pub log_time: LogTime,
 }
 
-/// What came of one command.
+/// The result of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandResult {
     /// The value was stored. Its revision is the reply's `applied`.
@@ -133,12 +132,12 @@ pub enum CommandResult {
         /// The version of the slot map that the shard knows. 0: it owns nothing yet.
         epoch: Epoch,
     },
-    /// The shard owns what its newest `Own` said, be it this one or a later one.
+    /// The shard owns the slots of its newest `Own`, this one or a later one.
     Owned {
         /// The version of the slot map in force.
         epoch: Epoch,
     },
-    /// The cluster's map says what was asked for, or something that made it void.
+    /// The cluster map has the requested change, or a state in which it is ignored.
     Meta {
         /// The map's count of changes.
         version: Epoch,
@@ -147,20 +146,20 @@ pub enum CommandResult {
     },
     /// The sum was stored. Its revision is the reply's `applied`.
     Counted(Counted),
-    /// There is no such sum, so nothing changed.
+    /// The increment failed, so nothing changed.
     Uncounted(Uncounted),
     /// The transaction was carried out.
     Transacted(Box<Transacted>),
-    /// A step of the transaction could not be, so nothing changed.
+    /// A step of the transaction failed, so nothing changed.
     Aborted(Aborted),
-    /// What each operation answered; `None`: a watched key had changed, so nothing was done.
+    /// Each operation's reply; `None`: a watched key had changed, so nothing was done.
     Outputs(Option<Vec<Output>>),
     /// It would have exceeded a limit of a namespace, so nothing changed.
     OverLimit(Box<Violation>),
 }
 
 impl Command {
-    /// Whether it is a transaction that only reads, so that nobody need know what became of it.
+    /// Whether it is a read-only transaction, for which an unknown outcome is harmless.
     pub fn only_reads(&self) -> bool {
         let Self::Transact(transaction) = self else { return false };
         let mut steps = transaction.then.iter().chain(&transaction.otherwise);

@@ -10,7 +10,7 @@ use crate::types::TtlMs;
 /// All namespaces of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Namespaces {
-    /// How often they were changed.
+    /// Incremented by every change.
     pub version: u64,
     /// Ascending by prefix. No prefix starts with another.
     list: Vec<Namespace>,
@@ -23,7 +23,7 @@ pub struct Namespace {
     pub name: String,
     /// What its keys start with.
     pub prefix: String,
-    /// Most bytes that its keys count for. A data shard has its own share here.
+    /// Most accounted bytes of its keys. A data shard has its own share here.
     pub quota_bytes: Option<u64>,
     /// Which of its keys may be evicted. `None`: none at the quota, and on a full node as the cluster's policy says.
     pub policy: Option<Policy>,
@@ -44,7 +44,7 @@ pub enum NamespaceError {
     /// A key would belong to the named namespace, too.
     #[error("the prefix overlaps that of the namespace {0}, and a key can belong to only one")]
     Overlaps(String),
-    /// There is no room for another.
+    /// There are too many namespaces.
     #[error("a cluster has at most {NAMESPACES_MAX} namespaces")]
     TooMany,
     /// None has the name.
@@ -109,7 +109,7 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Returns them as each of so many data shards enforces them: with its share of the quotas.
+    /// Returns them as one of this many data shards enforces them: with its share of the quotas.
     pub fn per_shard(&self, shards: u64) -> Self {
         let mut share = self.clone();
         for namespace in share.list.iter_mut().filter(|it| !it.has_hash_tag()) {

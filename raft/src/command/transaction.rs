@@ -15,11 +15,11 @@ pub struct Transaction {
     pub then: Vec<Step>,
     /// Taken otherwise.
     pub otherwise: Vec<Step>,
-    /// Most bytes of values that it may find. It is in the entry, for replicas must agree (D4).
+    /// Most bytes of values that it may read. It is in the entry because replicas must agree (D4).
     pub found_bytes_max: u32,
 }
 
-/// Something that may hold for a key.
+/// A condition on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
     /// The key.
@@ -63,22 +63,22 @@ pub enum Step {
         /// Which one.
         key: Key,
     },
-    /// Adds to a number. Where it cannot, no step takes effect.
+    /// Adds to a number. If that fails, no step takes effect.
     Increment(Increment),
 }
 
-/// What came of a transaction that was carried out.
+/// The result of an executed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transacted {
     /// Whether all checks held, so that `then` was taken.
     pub succeeded: bool,
     /// Whether a step changed anything. Then what it wrote has the revision that the reply names.
     pub changed: bool,
-    /// What came of each step.
+    /// The result of each step.
     pub results: Vec<StepResult>,
 }
 
-/// What came of one step.
+/// The result of one step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepResult {
     /// The key was read.
@@ -110,24 +110,24 @@ pub struct Got {
     pub deadline: Option<LogTime>,
 }
 
-/// Which step could not be carried out, so that none was.
+/// The step that failed and aborted the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Aborted {
     /// Whether all checks held, so that it is a step of `then`.
     pub succeeded: bool,
-    /// Its place in that list, from 0.
+    /// Its index in that list, from 0.
     pub step: u16,
     /// Why.
     pub why: Obstacle,
 }
 
-/// Why a step could not be carried out.
+/// Why a step failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    /// A number could not be counted.
+    /// An increment failed.
     #[error(transparent)]
     Uncounted(Uncounted),
-    /// A key that is read holds something else than plain bytes.
+    /// A key that is read does not hold a string.
     #[error("the key holds a collection, and no plain value")]
     NoValue,
     /// The values that were found are too large together.

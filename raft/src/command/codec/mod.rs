@@ -50,7 +50,7 @@ const _: () = assert!(limits::ENTRY_COMMANDS_MAX <= u16::MAX as usize);
 ///
 /// # Panics
 ///
-/// If the entry breaks a bound: whoever fills entries counts with [`command_bytes`].
+/// If the entry exceeds a bound: callers size entries with [`command_bytes`].
 pub fn encode(entry: &Entry) -> Bytes {
     let bytes = entry.encoded_len();
     assert!(bytes <= limits::ENTRY_BYTES_MAX, "an entry of {bytes} bytes");

@@ -1,4 +1,4 @@
-//! Any command, entry and reply, for tests of what holds for all of them: here and of the state.
+//! Strategies for arbitrary commands, entries and replies, for property tests here and in the state.
 
 use proptest::collection::{btree_map, btree_set};
 
@@ -81,7 +81,7 @@ pub(crate) fn any_transaction(
     )
 }
 
-/// Any ranges of slots in their one form.
+/// Any ranges of slots in canonical form.
 pub(crate) fn any_slots() -> impl Strategy<Value = Vec<RangeInclusive<Slot>>> {
     // Ascending numbers, taken in pairs; a gap of two between ranges.
     btree_set(0..Slot::COUNT / 2, 0..12).prop_map(|numbers| {
@@ -112,7 +112,7 @@ pub(super) fn any_record() -> impl Strategy<Value = ShardRecord> {
     )
 }
 
-/// Any change of the map. Ids are few, so that changes meet.
+/// Any change of the map. Ids are few, so that changes collide.
 pub(crate) fn any_meta_command() -> impl Strategy<Value = MetaCommand> {
     let node = || (0..5_u32).prop_map(NodeId);
     let shard = || (0..3_u32).prop_map(ShardId);
@@ -160,7 +160,7 @@ pub(super) fn any_request() -> impl Strategy<Value = Request> {
     ]
 }
 
-/// Any change of the map but of who is on it.
+/// Any change of the map except membership changes.
 pub(crate) fn any_fixed_meta_command() -> impl Strategy<Value = MetaCommand> {
     let group = || (0..4_u64, 1..3_u64).prop_map(|(shard, attempt)| shard << 32 | attempt);
     let nodes = btree_map((0..5_u32).prop_map(NodeId), any_addresses(), 0..5);

@@ -419,7 +419,7 @@ fn decoding_copies_neither_keys_nor_values() {
     assert!(bytes.as_ptr_range().contains(&value.as_bytes().as_ptr()));
 }
 
-/// They are moved from queue to queue: what is large and rare goes into a box.
+/// They are moved between queues, so large, rare variants are boxed.
 #[test]
 fn commands_and_results_stay_small() {
     assert!(size_of::<Command>() <= 96, "{}", size_of::<Command>());
@@ -489,7 +489,7 @@ proptest! {
         }
     }
 
-    /// The same near the truth, where more of the code is reached.
+    /// The same for nearly valid input, which reaches more of the code.
     #[test]
     fn damaged_entries_decode_or_are_refused(
         entry in any_entry(),
