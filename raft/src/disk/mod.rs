@@ -1,6 +1,6 @@
 //! The disk interface, with a real and a simulated implementation.
 //!
-//! What crash safety rests on, and what a simulated disk may therefore take away:
+//! The assumptions behind crash safety, which also bound what a simulated disk may lose:
 //!
 //! 1. Bytes written are in the page cache until `sync_data`; a power cut keeps any subset of the
 //!    unsynced sectors, in any order, each at any state it had since the last sync.
@@ -31,7 +31,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Returns how long a sync of the log takes now, in simulations. `None` on a real disk: its
     /// calls take their time themselves, so the log's writer belongs on a thread of its own.
     fn simulated_sync(&self) -> Option<Duration>;
-    /// Returns where all other calls belong: each may wait for the device.
+    /// Returns the thread for all other calls, each of which may block on the device.
     fn thread(&self) -> Thread {
         if self.simulated_sync().is_none() { Thread::Blocking } else { Thread::Runtime }
     }
@@ -39,8 +39,8 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Opens a file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
-    /// Opens a file and locks it for this process alone, creating it if need be. The lock goes
-    /// with the file. Fails with [`io::ErrorKind::WouldBlock`] while another process holds it.
+    /// Opens a file and locks it exclusively, creating it if need be. Closing it releases the lock. Fails with
+    /// [`io::ErrorKind::WouldBlock`] while another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Returns the paths of the files and directories in `directory`, sorted.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
@@ -54,14 +54,14 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn remove_dir_all(&self, directory: &Path) -> io::Result<()>;
     /// Makes the entries of `directory` durable.
     fn sync_dir(&self, directory: &Path) -> io::Result<()>;
-    /// Returns how much room there is below `directory`.
+    /// Returns the disk space below `directory`.
     fn space(&self, directory: &Path) -> io::Result<Space>;
     /// Returns the unit in which the device below `directory` writes without tearing, at least
     /// 512; 4096 where it cannot be learnt.
     fn sector_bytes(&self, directory: &Path) -> io::Result<usize>;
 }
 
-/// The room on a disk.
+/// The space on a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
     /// Bytes that can still be written.
@@ -82,25 +82,25 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     fn sync_all(&self) -> io::Result<()>;
     /// Returns the length in bytes.
     fn len_bytes(&self) -> io::Result<u64>;
-    /// Takes room for so many bytes, as far as the file has it not. What they are is not said.
+    /// Preallocates the file up to this many bytes. Their contents are unspecified.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
 }
 
-/// Returns whether a call failed for want of room: of bytes or of names, by a quota, or because the file
-/// system takes no writes. It may succeed once somebody makes room.
+/// Returns whether a call failed for lack of space or inodes, by a quota, or because the file system is read-only. It
+/// may succeed once space is freed.
 pub fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     [StorageFull, QuotaExceeded, ReadOnlyFilesystem].contains(&error.kind())
 }
 
-/// Returns whether a file was not opened for want of a descriptor, which says nothing of the disk.
+/// Returns whether a file was not opened for lack of a descriptor, which says nothing of the disk.
 pub fn is_short(error: &io::Error) -> bool {
     let codes = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
-/// Returns whether a call may be made again after this error, unless it was a sync: after one that
-/// failed nobody knows what is on the disk.
+/// Returns whether a call may be retried after this error. A sync never may: after one fails, the disk's contents are
+/// unknown.
 pub fn is_passing(error: &io::Error) -> bool {
     is_full(error) || is_short(error)
 }
@@ -108,9 +108,9 @@ pub fn is_passing(error: &io::Error) -> bool {
 /// Which thread may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Thread {
-    /// One beside the runtime: a sync takes as long as the device likes.
+    /// A thread outside the runtime: a sync can block indefinitely.
     Blocking,
-    /// The runtime's own: in simulations, which must repeat.
+    /// The runtime's own: in simulations, which must be deterministic.
     Runtime,
 }
 
@@ -131,12 +131,12 @@ impl Thread {
         }
     }
 
-    /// Drops `value` there, for one whose end takes long: a state has a piece of memory for each key,
-    /// and an open snapshot has files to remove. Nobody waits for it.
+    /// Drops `value` there, without waiting. For values that are slow to drop: a state has an allocation per key, and
+    /// an open snapshot has files to remove.
     pub fn discard<T: Send + 'static>(self, value: T) {
         match (self, Handle::try_current()) {
             (Self::Blocking, Ok(runtime)) => drop(runtime.spawn_blocking(|| drop(value))),
-            // Without a runtime there is nobody to hold up.
+            // Without a runtime there is nothing to block.
             (Self::Blocking | Self::Runtime, _) => drop(value),
         }
     }
@@ -144,7 +144,7 @@ impl Thread {
 
 #[cfg(test)]
 mod tests {
-    //! What both disks promise alike.
+    //! The contract of both disks.
 
     use std::io::ErrorKind;
     use std::path::Path;

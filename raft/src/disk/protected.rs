@@ -15,7 +15,7 @@ pub struct ProtectedDisk {
 }
 
 impl ProtectedDisk {
-    /// Returns the disk on which the directory at `kept` stays as it is.
+    /// Returns a disk that protects the directory `kept`.
     pub fn new(kept: &Path) -> Self {
         Self { kept: kept.to_owned() }
     }
@@ -38,7 +38,7 @@ impl Disk for ProtectedDisk {
         self.changing(path)?.create(path)
     }
 
-    /// Opens what is kept for reading alone, so that rights and mounts may forbid the rest.
+    /// Opens protected files read-only, so that permissions and mounts may forbid writes.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         match self.changing(path) {
             Ok(disk) => disk.open(path),
@@ -46,7 +46,7 @@ impl Disk for ProtectedDisk {
         }
     }
 
-    /// Locks a file that is there. Others may read beside this process, and none may run on it.
+    /// Takes a shared lock on an existing file: other readers are allowed, a running node is not.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let file = File::open(path)?;
         match file.try_lock_shared() {

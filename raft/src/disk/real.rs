@@ -13,9 +13,9 @@ use super::{Disk, DiskFile, Space};
 use crate::limits::{self, FREED_BYTES_MAX};
 use crate::mutant::Mutant;
 
-/// The unit assumed where the device does not tell. No device in use has a larger one.
+/// The unit assumed where the device reports none. No device in use has a larger one.
 const SECTOR_BYTES_UNKNOWN: usize = 4096;
-/// What every device writes without tearing, whatever it tells.
+/// What every device writes without tearing, whatever it reports.
 const SECTOR_BYTES_MIN: usize = 512;
 
 /// The file system of this machine.
@@ -69,7 +69,7 @@ impl Disk for RealDisk {
 
     fn remove_dir_all(&self, directory: &Path) -> io::Result<()> {
         if let Err(error) = shrink_below(directory) {
-            // It would only have spared the device. What matters is that the files go.
+            // Shrinking only spares the device. What matters is that the files are removed.
             tracing::debug!(directory = %directory.display(), %error, "removed without being shortened");
         }
         fs::remove_dir_all(directory)
@@ -93,8 +93,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Counts as free what a process without privileges may use: nothing where hardly a file can be made. The
-/// last ones are for what a start writes anew.
+/// Counts as free what an unprivileged process may use, and nothing if inodes are nearly exhausted: the last ones are
+/// kept for the files that startup rewrites.
 pub(super) fn space(stat: &StatVfs) -> Space {
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     // Some file systems do not count files.
@@ -105,8 +105,8 @@ pub(super) fn space(stat: &StatVfs) -> Space {
 
 /// Shortens the files below `directory`, piece by piece.
 ///
-/// Where the file system tells the device what is free (`mount -o discard`), the device does nothing
-/// else until it has dealt with that: for 100 MiB at once, the log waits 90 ms.
+/// With online discard (`mount -o discard`), the device does nothing else while it trims freed blocks: freeing 100 MiB
+/// at once stalls the log for 90 ms.
 fn shrink_below(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -147,7 +147,7 @@ fn physical_block_bytes(device: u64) -> Option<usize> {
     (bytes.is_power_of_two() && SECTOR_BYTES_MIN <= bytes).then_some(bytes)
 }
 
-/// Returns what a sync came to, unless this is the mutant that tries again and hopes.
+/// Returns the result of a sync, except in the mutant that retries a failed one.
 fn lie_about(synced: io::Result<()>, again: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     if synced.is_err() && Mutant::FsyncErrorIgnored.is_on() {
         drop(again());
@@ -156,7 +156,7 @@ fn lie_about(synced: io::Result<()>, again: impl FnOnce() -> io::Result<()>) -> 
     synced
 }
 
-/// An open file. Its lock, if any, goes with the descriptor.
+/// An open file. Its lock, if any, is released with the descriptor.
 #[derive(Debug)]
 pub(super) struct RealFile(pub(super) File);
 
@@ -184,9 +184,9 @@ impl DiskFile for RealFile {
 
     fn sync_all(&self) -> io::Result<()> {
         lie_about(self.0.sync_all(), || self.0.sync_all())?;
-        // Who asks for this has a complete file, which is not read again soon. What was written at once is
-        // cached in pages of up to 2 MiB, and for a few bytes that change in one, as in a segment of the
-        // log, the kernel would look all of it through. It is only advice.
+        // The caller has a complete file that is not read again soon. A large write is cached in pages of up to 2 MiB,
+        // and changing a few bytes in one, as in a log segment, would make the kernel scan all of it. This is only
+        // advice.
         rustix::fs::fadvise(&self.0, 0, None, Advice::DontNeed).unwrap_or_default();
         Ok(())
     }
@@ -196,7 +196,7 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        // Where the file system cannot, the C library's way would write as much: a reserve is not worth that.
+        // If the file system cannot, the C library's fallback would write all those bytes: a reserve is not worth that.
         match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
             Err(Errno::OPNOTSUPP) => self.write_at(&vec![0; limits::START_RESERVE_BYTES], 0),
             allocated => Ok(allocated?),

@@ -7,7 +7,7 @@ use rand::{Rng, RngExt};
 
 use super::Tearing;
 
-/// The unit whose states are kept apart: the smallest that any device writes without tearing.
+/// The unit that is tracked separately: the smallest that any device writes without tearing.
 pub(super) const SECTOR_BYTES: u64 = 512;
 const SECTOR_LEN: usize = 512;
 
@@ -92,14 +92,13 @@ impl Content {
         }
     }
 
-    /// Fails to make anything durable, and takes it for clean: the next sync will not try it
-    /// again. That is what Linux does.
+    /// Simulates a failed sync as Linux does: dirty data is marked clean, so the next sync does not retry it.
     pub(super) fn fail_sync(&mut self) {
         self.dirty.clear();
         self.len_dirty = false;
     }
 
-    /// Leaves of each unsynced sector, and of the length, one state that it had.
+    /// Leaves each unsynced sector, and the length, in one of the states that it had.
     pub(super) fn power_cut(&mut self, rng: &mut Xoshiro256PlusPlus, tearing: Tearing, unit: u64) {
         // Were all sectors independent of each other, no long write would ever survive or vanish
         // whole, and those are the common cases.

@@ -12,9 +12,8 @@
 //!
 //! # What it models
 //!
-//! 1. *Bytes.* Each 512-byte sector keeps every state it had since it was last durable.
-//!    [`SimDisk::power_cut`] leaves one of them, chosen for each sector apart, and one of the
-//!    lengths. A sync leaves only the newest.
+//! 1. *Bytes.* Each 512-byte sector keeps every state it had since it was last durable. [`SimDisk::power_cut`] leaves
+//!    one of them, chosen for each sector independently, and one of the lengths. A sync leaves only the newest.
 //! 2. *Tearing.* Under [`Tearing::Sectors`] a sector is written whole or not at all. Under
 //!    [`Tearing::Garbage`] the unit of the device (at least 4 KiB, else
 //!    [`SimDisk::set_sector_bytes`]) that was being written may hold garbage afterwards, *with the
@@ -24,24 +23,22 @@
 //!    What stands below a lost directory is lost, however often it was synced.
 //! 4. *Failed syncs.* After [`SimDisk::fail_next_sync`] the unsynced bytes count as clean: a later
 //!    sync succeeds and yet does not make them durable, as on Linux.
-//! 5. *Processes.* [`SimDisk::kill`] ends the process: what it wrote stays, its locks are free, its
-//!    handles fail. [`SimDisk::die_after`] ends it in the middle of what it does; a write then
-//!    reaches the page cache in part.
-//! 6. *Full disks.* [`SimDisk::fill`] bounds the bytes of all files by name, and [`SimDisk::refuse`]
-//!    has it take no new files, or no changes, whatever room there seems to be.
-//! 7. *Threads.* After [`SimDisk::block`] it is used as a real disk is: by threads that may wait. One that must
-//!    not is caught ([`SimDisk::bar_this_thread`]).
+//! 5. *Processes.* [`SimDisk::kill`] ends the process: what it wrote stays, its locks are free, its handles fail.
+//!    [`SimDisk::die_after`] ends it in the middle of an operation; a write then reaches the page cache in part.
+//! 6. *Full disks.* [`SimDisk::fill`] bounds the bytes of all named files, and [`SimDisk::refuse`] makes it reject new
+//!    files, or all changes, whatever space seems free.
+//! 7. *Threads.* After [`SimDisk::block`] it is used like a real disk, by threads that may block. Use by a thread that
+//!    must not is detected ([`SimDisk::bar_this_thread`]).
 //!
 //! Everything random comes from one seed, and nothing depends on the order of a hash map, so the
 //! same calls give the same disk.
 //!
 //! # What it does not model
 //!
-//! Time, but for how long the log's writer is to wait for a sync; reads that fail; devices that lie
-//! about a sync; bytes that rot by themselves (see [`SimDisk::flip_bit`] and its like); links; names that a rename carries from one directory to
-//! another, which it refuses; writes that become durable without a sync *and are then seen to be*:
-//! a state that survives one power cut is durable from then on. A clone of the disk itself is not
-//! revoked by `kill`: end the tasks of the dead process, or they go on under its successor's name.
+//! Time, except the sync latency of the log's writer; failed reads; devices that lie about a sync; spontaneous bit rot
+//! (see [`SimDisk::flip_bit`] and similar); links; renames across directories, which it refuses; writes that become
+//! durable without a sync *and are then seen to be*: a state that survives one power cut is durable from then on.
+//! `kill` does not revoke a clone of the disk itself: end the dead process's tasks, or they continue as its successor.
 
 mod content;
 mod handle;
@@ -63,7 +60,7 @@ use self::tree::{Change, Folder, Node};
 use super::{Disk, DiskFile, Space};
 use crate::mutant::Mutant;
 
-/// The least that is garbled at once: a page of memory is the least that is written at once.
+/// The smallest unit that is garbled: a memory page, which is the smallest unit written.
 const PAGE_BYTES: u64 = 4096;
 
 /// What becomes of a sector that was being written when the power went.
@@ -84,11 +81,11 @@ pub enum Refused {
     Nothing,
     /// To create files: it has no inodes left, or the process has no descriptors.
     Files(i32),
-    /// To change anything: it is mounted read-only, or has to copy what it changes and has no room.
+    /// To change anything: it is mounted read-only, or is copy-on-write and full.
     Changes(i32),
 }
 
-/// What was asked of a disk so far.
+/// A disk's operation counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Calls that wrote to a file.
@@ -111,7 +108,7 @@ struct Machine {
     rng: Xoshiro256PlusPlus,
     /// The number of the process that may use the disk. Handles of earlier ones are revoked.
     process: u64,
-    /// How many more changes that process lives to make.
+    /// How many more changes that process makes before it dies.
     steps_left: u64,
     sector_bytes: usize,
     tearing: Tearing,
@@ -119,9 +116,9 @@ struct Machine {
     sync_latency: Duration,
     bytes_max: u64,
     refused: Refused,
-    /// Whether it counts as a disk whose calls take their time.
+    /// Whether its calls count as blocking.
     blocks: bool,
-    /// The thread that must ask nothing of the disk, and from where it did.
+    /// The thread that must not use the disk, and the call sites where it did.
     barred: Option<ThreadId>,
     trespasses: Vec<String>,
     counts: Counts,
@@ -144,7 +141,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Takes one of the changes that the process lives to make.
+    /// Counts one change towards the death of the process.
     fn step(&mut self) -> io::Result<()> {
         if let Refused::Changes(error) = self.refused {
             return Err(io::Error::from_raw_os_error(error));
@@ -252,23 +249,22 @@ impl SimDisk {
         machine.bytes_max = used_bytes.saturating_add(free_bytes);
     }
 
-    /// Has it refuse this from now on, whatever room there is.
+    /// Makes it refuse this from now on, whatever space is free.
     pub fn refuse(&self, refused: Refused) {
         self.machine().refused = refused;
     }
 
-    /// Has it count as a real disk, whose calls take their time. Call it before a node starts: its log is then
-    /// written by a thread.
+    /// Makes it count as a real, blocking disk. Call it before a node starts: its log is then written by a thread.
     pub fn block(&self) {
         self.machine().blocks = true;
     }
 
-    /// Takes note of all that the thread which calls this asks of the disk from now on.
+    /// Records every disk call that the current thread makes from now on.
     pub fn bar_this_thread(&self) {
         self.machine().barred = Some(std::thread::current().id());
     }
 
-    /// Returns from where the barred thread asked something of the disk.
+    /// Returns the call sites where the barred thread used the disk.
     pub fn trespasses(&self) -> Vec<String> {
         self.machine().trespasses.clone()
     }
@@ -290,7 +286,7 @@ impl SimDisk {
         self.machine().tearing = tearing;
     }
 
-    /// Returns what was asked of the disk so far, by all processes.
+    /// Returns the operation counts of all processes so far.
     pub fn counts(&self) -> Counts {
         self.machine().counts
     }

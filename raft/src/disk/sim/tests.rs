@@ -1,4 +1,4 @@
-//! That the disk loses what it may lose, all of it sometimes, and nothing else ever.
+//! The disk can lose everything that it is allowed to lose, and never anything else.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -45,7 +45,7 @@ fn names(disk: &SimDisk) -> String {
     names.join(" ")
 }
 
-/// Returns all that `outcome` came to over many seeds.
+/// Returns all results of `outcome` over many seeds.
 fn outcomes<T: Ord>(outcome: impl Fn(u64) -> T) -> BTreeSet<T> {
     (0..SEEDS).map(outcome).collect()
 }

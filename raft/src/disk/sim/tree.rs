@@ -1,4 +1,4 @@
-//! The names of simulated files: which are durable, and which a power cut may take back.
+//! The names of simulated files: which are durable, and which a power cut may undo.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -17,8 +17,8 @@ pub(super) type File = Arc<Mutex<Content>>;
 /// A directory, shared likewise.
 pub(super) type Folder = Arc<Mutex<Directory>>;
 
-/// Locks a part of the tree. All parts are used under the lock of the disk, so nobody waits here;
-/// a test that panicked meanwhile leaves a tree that the other handles can still be dropped into.
+/// Locks a part of the tree. All parts are used under the disk's lock, so this never waits. It ignores poisoning, so
+/// that handles can still be dropped after a test has panicked.
 pub(super) fn lock<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
     part.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -109,8 +109,7 @@ impl Directory {
         self.live.values().map(bytes).sum()
     }
 
-    /// Takes some of the unsynced changes back, here and below, and some of the unsynced bytes of
-    /// the files that are left.
+    /// Undoes some of the unsynced changes, here and below, and some of the unsynced bytes of the remaining files.
     pub(super) fn power_cut(&mut self, rng: &mut Xoshiro256PlusPlus, tearing: Tearing, unit: u64) {
         let odds = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
         self.settle(|| rng.random_bool(odds));
