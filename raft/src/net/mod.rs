@@ -32,7 +32,7 @@ pub type Nonce = [u8; 32];
 pub trait Net: fmt::Debug + Send + Sync + 'static {
     /// Draws a nonce for a handshake: from the system, or from the seed of a simulation.
     fn nonce(&self) -> io::Result<Nonce>;
-    /// Returns the addresses that `address` leads to, at least one: a name may have several.
+    /// Returns the addresses that `address` resolves to, at least one: a name may have several.
     fn resolve<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Vec<Address>>>;
     /// Connects to `address`.
     fn connect<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Stream>>;
@@ -42,9 +42,9 @@ pub trait Net: fmt::Debug + Send + Sync + 'static {
 
 /// Accepts byte streams.
 pub trait Listener: fmt::Debug + Send {
-    /// Waits for the next stream. The second value says where it comes from, for people.
+    /// Waits for the next stream. The second value is its origin, for messages.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>>;
-    /// Returns where it really listens.
+    /// Returns the bound address.
     fn address(&self) -> Address;
 }
 

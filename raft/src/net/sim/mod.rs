@@ -1,5 +1,4 @@
-//! A network in one process, for simulations: seeded, on tokio's time, and as bad as it is told
-//! to be.
+//! An in-process network for simulations: seeded, on tokio's clock, with configurable faults.
 //!
 //! ```text
 //!   SimNet of host a ---+
@@ -7,10 +6,10 @@
 //!   SimNet of host c ---+
 //! ```
 //!
-//! A connection is two pipes. Each segment takes a random latency, and arrives after those before
-//! it; a narrow link sends them one after the other. A cut link holds what is on its way; if it stays cut for 15 s the connections that
-//! have bytes to bring break. New connections over a cut link hang, and then time out.
-//! Of acknowledgements nothing is modelled: a link that is cut one way holds that way only.
+//! A connection is two pipes. Each segment has a random latency and arrives in order; a bandwidth-limited link sends
+//! them one at a time. A cut link holds segments in flight; after 15 s, connections with bytes to deliver break. New
+//! connections over a cut link hang, then time out. Acknowledgements are not modelled: a one-way cut blocks only that
+//! direction.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,7 +37,7 @@ pub struct Fabric(Arc<Shared>);
 
 struct Shared {
     state: Mutex<State>,
-    /// Told when a link was healed.
+    /// Notified when a link is healed.
     healed: Notify,
 }
 
@@ -53,7 +52,7 @@ struct State {
     cuts: BTreeMap<(String, String), Instant>,
     /// Links on which segments take longer, and by how much.
     slow: BTreeMap<(String, String), Duration>,
-    /// Links that let only so much through.
+    /// Links with limited bandwidth.
     narrow: BTreeMap<(String, String), BandwidthLimit>,
     /// Both pipes of each connection that is not over.
     connections: Vec<[Arc<Pipe>; 2]>,
@@ -87,7 +86,7 @@ impl fmt::Debug for Fabric {
 }
 
 impl Fabric {
-    /// Returns a network without faults, whose chances come from `seed`.
+    /// Returns a network without faults, whose randomness comes from `seed`.
     pub fn new(seed: u64) -> Self {
         let state = State {
             random: StdRng::seed_from_u64(seed),
@@ -115,19 +114,18 @@ impl Fabric {
         (state.latency_min, state.latency_max) = (min, max);
     }
 
-    /// Has a name lead to these addresses.
+    /// Makes a name resolve to these addresses.
     pub fn name(&self, name: &Address, addresses: Vec<Address>) {
         self.state().names.insert(name.clone(), addresses);
     }
 
-    /// Has the segments that are sent from now on take longer by `delay` on the link from one host
-    /// to another, in that direction.
+    /// Adds `delay` to segments sent from now on, on the link from one host to another, in that direction.
     pub fn slow(&self, from: &str, to: &str, delay: Duration) {
         self.state().slow.insert((from.into(), to.into()), delay);
     }
 
-    /// Lets only so many bytes through on the link from one host to another, in that direction, over
-    /// all its connections. `None`: as many as come.
+    /// Limits the bandwidth of the link from one host to another, in that direction, across all its connections.
+    /// `None`: unlimited.
     pub fn narrow(&self, from: &str, to: &str, bytes_per_second: Option<u32>) {
         let link = (from.into(), to.into());
         let mut state = self.state();

@@ -18,8 +18,7 @@ use crate::limits::{SIM_PIPE_BYTES, SIM_SEGMENT_BYTES};
 pub(super) struct Pipe {
     pub(super) from: String,
     pub(super) to: String,
-    /// Never held while a fabric is locked by the same thread the other way round: the fabric may
-    /// lock pipes, a pipe does not lock its fabric.
+    /// Lock order: the fabric may lock pipes, but a pipe never locks its fabric while it holds this.
     state: Mutex<State>,
 }
 
@@ -64,7 +63,7 @@ impl Pipe {
         state.wake();
     }
 
-    /// Lets both ends look again: a link was cut or healed.
+    /// Wakes both ends: a link was cut or healed.
     pub(super) fn wake(&self) {
         self.state().wake();
     }
@@ -144,7 +143,7 @@ impl PipeReader {
         Self { pipe, fabric, alarm: Box::pin(sleep_until(Instant::now())) }
     }
 
-    /// Waits, and looks again at `until` if nothing happens before.
+    /// Waits, and polls again at `until` if nothing happens before.
     fn wait(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
         self.alarm.as_mut().reset(until);
         self.alarm.as_mut().poll(cx)
@@ -166,7 +165,7 @@ impl AsyncRead for PipeReader {
         state.reader = Some(cx.waker().clone());
         let finished = state.finished;
         let Some(first) = state.segments.front_mut() else {
-            // Like the bytes before it, the end does not pass a cut.
+            // Like the bytes before it, EOF does not pass a cut.
             let ended = finished && cut_since.is_none();
             return if ended { Poll::Ready(Ok(())) } else { Poll::Pending };
         };
@@ -199,7 +198,7 @@ impl AsyncRead for PipeReader {
 
 impl Drop for PipeReader {
     fn drop(&mut self) {
-        // Whoever writes on finds that nobody reads.
+        // Further writes fail, since there is no reader.
         self.pipe.reset();
     }
 }
