@@ -1,4 +1,4 @@
-//! The one door to time (seam). Nothing else in the workspace reads the wall clock.
+//! The clock interface (a seam). Nothing else in the workspace reads the wall clock.
 //!
 //! | clock     | counts during suspend | can be set | used for                                  |
 //! |-----------|-----------------------|------------|-------------------------------------------|
@@ -66,8 +66,7 @@ impl SimClock {
         Self { origin, origin_wall_ms, skew_ms: 0.into(), slept_ms: 0.into() }
     }
 
-    /// Lets the machine find that it was suspended for so long: timers have stood still, the
-    /// boottime has not.
+    /// Simulates a suspend of this length: timers stand still, but the boottime advances.
     pub fn sleep(&self, ms: u64) {
         self.slept_ms.fetch_add(ms, std::sync::atomic::Ordering::Relaxed);
     }

@@ -8,15 +8,15 @@
 //!   snapshot   one fresh database per snapshot              (sled)
 //!   wal        one log for all shards, one fsync per batch
 //!   state      apply(entry) -> replies, changed keys        (pure)
-//!   data       what can be done to keys and values          (pure)
-//!   command    what entries say, and their bytes
+//!   data       operations on keys and values                (pure)
+//!   command    log entries, and their bytes
 //!   codec      the encoding of log, wire and snapshots
 //!   clock disk net                                          (seams)
 //!   types limits                                            (ids, keys, bounds)
-//!   mutant     faults on purpose, in builds made for that
+//!   mutant     deliberate faults, in special builds
 //! ```
 //!
-//! Each layer uses only those below it. A test holds them to it.
+//! Each layer uses only those below it. A test enforces that.
 
 pub mod clock;
 pub mod codec;
@@ -36,15 +36,14 @@ pub mod transport;
 pub mod types;
 pub mod wal;
 
-/// Returns how often a test does what it does with chance: `few` times, or as many times more as
-/// `STEADFAST_TEST_ROUNDS` is above its default of 3.
+/// Returns the rounds of a randomized test: `few`, scaled by how far `STEADFAST_TEST_ROUNDS` is above its default of 3.
 #[cfg(test)]
 fn rounds(few: u64) -> u64 {
     let rounds = std::env::var("STEADFAST_TEST_ROUNDS").map(|text| text.parse::<u64>());
     few * rounds.map_or(3, |rounds| rounds.expect("STEADFAST_TEST_ROUNDS is a number")).max(3) / 3
 }
 
-/// Returns the seed of a test: `STEADFAST_TEST_SEED`, or always the same.
+/// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.
 #[cfg(test)]
 fn seed() -> u64 {
     let seed = std::env::var("STEADFAST_TEST_SEED");

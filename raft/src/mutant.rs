@@ -1,13 +1,12 @@
-//! Faults on purpose: each breaks one promise at the one decision that keeps it.
+//! Deliberate faults: each breaks one guarantee at the one decision that upholds it.
 //!
-//! A test bench that finds nothing may be blind. So a build with the feature `mutants` can be made
-//! to lie in one of the ways below, chosen for a process by `STEADFAST_MUTANT`, and `steadfast jepsen
-//! mutants` must catch each. What is named here is all that there is: nothing else of the product
-//! changes with the feature, and without it [`Mutant::is_on`] is `false` where it is compiled, so that
-//! the compiler removes the lie with its switch.
+//! A test suite that finds nothing may be blind. So a build with the feature `mutants` can inject one of the faults
+//! below, selected per process by `STEADFAST_MUTANT`, and `steadfast jepsen mutants` must catch each. This list is
+//! complete: the feature changes nothing else, and without it [`Mutant::is_on`] is `false` at compile time, so the
+//! compiler removes each fault with its check.
 //!
-//! A release build refuses the feature: nobody is to serve data with it. Tests are mutants too where
-//! the environment says so, which shows what a test is worth that no client could replace.
+//! A release build rejects the feature: it must never serve data. Tests honour the variable too, which shows the value
+//! of tests for faults that no client could observe.
 
 #[cfg(all(feature = "mutants", not(debug_assertions)))]
 compile_error!(
@@ -21,7 +20,7 @@ pub const ENV: &str = "STEADFAST_MUTANT";
 /// Defines the mutants with their names and what each does.
 macro_rules! mutants {
     ($($mutant:ident $name:literal $lie:literal)*) => {
-        /// A promise that is broken on purpose.
+        /// A guarantee that is broken on purpose.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Mutant {
             $(#[doc = $lie] $mutant,)*
@@ -31,7 +30,7 @@ macro_rules! mutants {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$mutant),*];
 
-            /// Returns what it is called.
+            /// Returns its name.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$mutant => $name),* }
             }
@@ -66,8 +65,8 @@ mutants! {
     StaleSlotMap "stale-slot-map" "a shard answers for slots that it does not own"
 }
 
-/// Why a process cannot be the mutant that it was asked to be. It must not start then: whoever asked
-/// would take a sound node for a broken one.
+/// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node
+/// for a broken one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// There is none of that name.
@@ -118,7 +117,7 @@ impl Mutant {
         found.copied().ok_or(Refused::Unknown { asked })
     }
 
-    /// Returns whether this process is to do that wrong. The environment is read once.
+    /// Returns whether this fault is enabled. The environment is read once.
     #[cfg(feature = "mutants")]
     pub fn is_on(self) -> bool {
         static CHOSEN: std::sync::LazyLock<Option<Mutant>> =
@@ -126,7 +125,7 @@ impl Mutant {
         *CHOSEN == Some(self)
     }
 
-    /// Returns whether this process is to do that wrong: it is not.
+    /// Returns whether this fault is enabled: never in this build.
     #[cfg(not(feature = "mutants"))]
     pub const fn is_on(self) -> bool {
         false
