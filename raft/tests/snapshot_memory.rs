@@ -1,6 +1,6 @@
 //! A snapshot takes little memory, whatever its size: on writing, and on reading back.
 //!
-//! In a process of its own, for it measures the process.
+//! It has its own test binary, because it measures the whole process.
 
 use std::fs;
 

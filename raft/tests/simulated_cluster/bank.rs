@@ -1,13 +1,12 @@
-//! Tellers: clients that move money between accounts of one slot, by transactions, and count.
+//! Tellers: clients that transfer money between accounts of one slot in transactions, and increment a counter.
 //!
-//! Each transfer takes from one account, adds to another and counts itself, in one transaction that
-//! reads all accounts too; some count by an increment alone, or by a script that reads and then writes. Nobody creates
-//! money, so
+//! Each transfer debits one account, credits another and increments the counter, in one transaction that also reads all
+//! accounts; some only increment, directly or by a read-then-write script. No money is created, so
 //!
-//! 1. every answer that shows all accounts shows a sum of zero: no transaction is seen half done;
-//! 2. each count is given once, and grows with the shard's count of mutations and in real time: none
-//!    is lost, none is made up;
-//! 3. no more was counted than was asked for: nothing is done twice.
+//! 1. every reply with all accounts sums to zero: no transaction is seen half done;
+//! 2. each count is returned once, and grows with the shard's mutation count and in real time: none is lost or
+//!    invented;
+//! 3. there are no more increments than requests: nothing is applied twice.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,7 +45,7 @@ pub(crate) struct Bank {
 struct Seen {
     begin: Moment,
     end: Moment,
-    /// Whether it counts itself.
+    /// Whether it increments the counter.
     counts: bool,
     outcome: Outcome,
 }
@@ -89,7 +88,7 @@ impl Teller {
         }
     }
 
-    /// Asks one thing after another until told to stop.
+    /// Sends requests one after another until stopped.
     pub(crate) async fn run(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             let machine = self.random.random_range(0..self.machines.len());

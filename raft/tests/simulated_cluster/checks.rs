@@ -1,20 +1,19 @@
-//! What a history must be like.
+//! The consistency checks of a history.
 //!
-//! Every answer says where it stands in the shard's own history: the count of mutations and the
-//! log time as of it ([`At`]), and a mutation's count is its own. So each shard itself names the
-//! order in which it claims to have carried everything out, and nothing has to be searched for.
-//! A history passes if each key is in its shard, and the order of each shard
+//! Every reply carries its position in the shard's history: the mutation count and the log time ([`At`]), and each
+//! mutation has a unique count. So each shard states the order in which it claims to have executed everything, and no
+//! search is needed. A history passes if each key is in its shard, and the order of each shard
 //!
-//! 1. agrees with real time: what ended before something else began stands before it (invariant 5;
-//!    a lost acknowledged write shows here at the latest: its count is given out again);
+//! 1. agrees with real time: an operation that ended before another began precedes it (invariant 5; a lost acknowledged
+//!    write shows here at the latest: its count is given out again);
 //! 2. gives each count to one mutation, and each mutation one count (invariants 4 and 11);
 //! 3. shows each key as its last mutation left it, at every answer;
 //! 4. never shows what was answered "not applied" (invariant 7);
-//! 5. never brings back what was gone (invariant 6), and keeps to D5's bound on lives; where keys with a time to live are
-//!    evicted, these may go before their time.
+//! 5. never resurrects a key (invariant 6), and keeps D5's bound on TTLs; where keys with a TTL are evicted, they may
+//!    disappear early.
 //!
-//! A stale read stands in that order where it says it does, and not before what had been answered
-//! by as long ago as it says that it may be old.
+//! A stale read takes the position that it reports, and must not precede anything answered longer ago than its reported
+//! staleness.
 //!
 //! A write of unknown outcome may take effect at any time after it began, or never. One that was
 //! read is known from then on.
@@ -25,8 +24,8 @@ use super::client::Keys;
 use crate::client::LATE;
 use crate::history::{Ask, At, Freshness, If, Outcome, Record};
 
-/// What lives may deviate by beyond D5's one part in twenty, in milliseconds: a tick, and what
-/// exchanges and changes of leader take.
+/// Allowed TTL error beyond D5's one part in twenty, in milliseconds: a tick, plus the time for exchanges and leader
+/// changes.
 const LIFE_SLACK_MS: u64 = 150;
 
 /// A change that is known to have taken effect.
@@ -37,7 +36,7 @@ struct Mutation {
     put: Option<u64>,
 }
 
-/// What an answer tells of its key.
+/// What a reply shows of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Seen {
     Nothing,
@@ -85,8 +84,7 @@ impl Answered {
 
 /// Returns everything that is wrong with a history.
 ///
-/// `timeless` are, by shard, the stretches of true time, in milliseconds, for which D5 promises
-/// nothing about lives.
+/// `timeless` lists, by shard, the intervals of true time, in milliseconds, in which D5 guarantees nothing about TTLs.
 pub(crate) fn check(
     records: &[Record],
     timeless: &BTreeMap<u32, Vec<(u64, u64)>>,
@@ -177,7 +175,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks that what was read had been written, and was not said to be not applied.
+    /// Checks that what was read had been written, and was not reported as not applied.
     fn check_origin(&mut self, id: u64, record: &Record) {
         let Some(&put) = self.puts.get(&id) else {
             return self.problem("shows what nobody wrote", record);
@@ -224,7 +222,7 @@ impl<'a> Checker<'a> {
         {
             self.problem("is older than was asked for", record);
         }
-        // On its way an answer grows older, and says so.
+        // A reply ages in transit, and reports that.
         let (applied, now_ms) = answered.before(record.end.ms.saturating_sub(staleness_ms));
         if at.applied < applied || at.now_ms < now_ms {
             let what = format!("is older than it says: {applied}, {now_ms} had been answered");
@@ -312,7 +310,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Returns whether a write to the key of which nobody knows may have had this effect.
+    /// Returns whether a write to the key with an unknown outcome may have had this effect.
     fn maybe(&self, key: usize, sight: Sight<'_>, effect: fn(Ask) -> bool) -> bool {
         self.records.iter().any(|record| {
             record.key == key
@@ -361,7 +359,7 @@ impl<'a> Checker<'a> {
         self.timeless.iter().any(|&(from, to)| put.begin.ms <= to && from <= seen.end.ms)
     }
 
-    /// Checks that a condition was decided as the answer itself says it stood.
+    /// Checks that a condition's result agrees with the state that the reply reports.
     fn check_condition(&mut self, record: &Record) {
         let (Ask::Put { condition, .. } | Ask::Delete { condition }) = record.ask else { return };
         let wrong = match (condition, &record.outcome) {
@@ -383,7 +381,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Returns what a record tells of its key, right before it if it changed the key.
+/// Returns what a record shows of its key, right before it if it changed the key.
 fn sight(record: &Record) -> Option<Sight<'_>> {
     let present = match record.ask {
         Ask::Put { condition: If::Revision(revision), .. }

@@ -1,4 +1,4 @@
-//! Clients: each writes its own keys and reads everybody's, through any node that lives.
+//! Clients: each writes its own keys and reads everybody's, through any live node.
 //!
 //! The keys, spread over all shards: each shard has as many as any other, or one less.
 
@@ -30,7 +30,7 @@ pub(crate) const KEYS: usize = CLIENTS * KEYS_PER_CLIENT;
 /// for over the network, is worth waiting for.
 const LATE_MAX: Duration = Duration::from_millis(500);
 
-/// What is said of an answer that is late and should not be.
+/// The mark of a reply that is late without an excuse.
 pub(crate) const LATE: &str = "LATE";
 
 /// One client.
@@ -62,7 +62,7 @@ impl Client {
         }
     }
 
-    /// Asks one thing after another until told to stop.
+    /// Sends requests one after another until stopped.
     pub(crate) async fn run(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             let machine = self.random.random_range(0..self.machines.len());
@@ -109,7 +109,7 @@ impl Client {
         }
     }
 
-    /// Asks one thing of one process and records what came of it. Returns whether it has an answer.
+    /// Sends one request to one process and records the outcome. Returns whether there was a reply.
     pub(crate) async fn ask(
         &mut self,
         process: Process,
@@ -150,8 +150,7 @@ impl Client {
         }
     }
 
-    /// Returns what is to be said of an answer that does not come: a process that stood still has
-    /// an excuse.
+    /// Returns the verdict on a missing reply: a frozen process is excused.
     fn late(&self, process: &Process, began: Instant) -> Outcome {
         let moving_since = self.machines[process.machine].moving_since();
         let excused = moving_since.is_none_or(|since| since.is_some_and(|since| began < since));
@@ -220,7 +219,7 @@ fn route_of(freshness: Freshness) -> Route {
     }
 }
 
-/// Returns where an answer stands.
+/// Returns a reply's position in the history.
 fn at(facts: &Facts) -> At {
     At {
         shard: facts.shard.0,
@@ -289,7 +288,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Names the keys so that each falls to the shard that is its turn.
+    /// Names the keys so that they map to the shards round-robin.
     pub(crate) fn new(shards: u32) -> Self {
         let mut keys = Self { shards, names: Vec::new() };
         keys.names = (0..KEYS).map(|key| keys.find_name(key)).collect();
@@ -305,7 +304,7 @@ impl Keys {
         name.expect("every shard has slots, and names fall anywhere")
     }
 
-    /// Returns the shard that a founded cluster gives a slot to: each has an equal range.
+    /// Returns the shard that a new cluster gives a slot to: each has an equal range.
     fn owner(&self, slot: Slot) -> ShardId {
         let begin = |at: u32| at * u32::from(Slot::COUNT) / self.shards;
         let below = (0..self.shards).filter(|&at| begin(at) <= u32::from(slot.number()));

@@ -31,11 +31,11 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const SHARDS_MAX: u32 = 6;
 /// How many replicas each of them has.
 const REPLICAS: u32 = 3;
-/// One seed of so many has nodes with too little room.
+/// One seed in this many has nodes with too little memory.
 const EVICTS_EVERY: u64 = 3;
 /// Bytes that each of them may hold: about half of what clients write.
 const MEMORY_BYTES_MAX: u64 = 12_000;
-/// How often the cluster is looked at.
+/// How often the cluster is polled.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A simulated cluster.
@@ -47,19 +47,19 @@ pub(crate) struct Cluster {
     pub(crate) keys: Arc<Keys>,
     pub(crate) bank: Arc<Bank>,
     seed: u64,
-    /// How many machines found the cluster. The others are there to be taken in.
+    /// How many machines bootstrap the cluster. The others are spares that can join.
     founders: usize,
     /// How many shards hold the keys.
     pub(crate) shards: u32,
-    /// Whether nodes have too little room, so that keys with a time to live go before their time.
+    /// Whether nodes have too little memory, so that keys with a TTL are evicted early.
     pub(crate) evicts: bool,
-    /// Most keys that a node has said that it evicted.
+    /// The highest eviction count that a node has reported.
     evicted: AtomicU64,
     trace: Trace,
     stop: Arc<AtomicBool>,
     notes: Mutex<Vec<String>>,
     problems: Mutex<Vec<String>>,
-    /// The cluster that was founded, as an answer to `init` named it.
+    /// The cluster id that `init` returned.
     founded: Mutex<Option<ClusterId>>,
     hashes: Mutex<BTreeMap<(ShardId, LogPosition), u128>>,
     timekeeping: Mutex<BTreeMap<u32, Timekeeping>>,
@@ -70,8 +70,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Returns machines without processes, as many `spares` among them. `keeps` the lines of the
-    /// trace.
+    /// Returns machines without processes, including this many `spares`. `keeps`: whether to keep the trace's lines.
     pub(crate) fn new(seed: u64, keeps: bool, spares: usize) -> Self {
         let trace = Trace::new(keeps);
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
@@ -144,7 +143,7 @@ impl Cluster {
         self.trace.finish()
     }
 
-    /// Returns, by shard, the stretches of true time for which D5 promises nothing about lives.
+    /// Returns, by shard, the intervals of true time in which D5 guarantees nothing about TTLs.
     pub(crate) fn timeless(&self) -> BTreeMap<u32, Vec<(u64, u64)>> {
         let now_ms = self.history.now_ms();
         let timekeeping = locked(&self.timekeeping);
@@ -173,7 +172,7 @@ impl Cluster {
         }
     }
 
-    /// Asks a machine to found the cluster, or to go on with that.
+    /// Asks a machine to bootstrap the cluster, or to resume that.
     pub(crate) async fn init(&self, machine: &Machine, patience: Duration) -> Result<(), String> {
         let process = machine.process().ok_or("nothing runs there")?;
         let nodes = (0..self.founders).map(address).collect();
@@ -188,7 +187,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Has keys evicted that have a time to live, if this run is one in which they are.
+    /// Enables eviction of keys with a TTL, if this run evicts.
     pub(crate) async fn set_eviction(&self) {
         if !self.evicts {
             return;
@@ -221,7 +220,7 @@ impl Cluster {
         Client::new((number, self.seed), &self.machines, &self.history, &self.keys)
     }
 
-    /// Looks at the cluster again and again.
+    /// Polls the cluster continuously.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
             self.look().await;
@@ -275,7 +274,7 @@ impl Cluster {
         positions
     }
 
-    /// Checks that a cluster without faults comes to serve: every key, at every node, in time.
+    /// Checks that a cluster without faults serves every key at every node, in time.
     pub(crate) async fn recover(&self) {
         let begun = Instant::now();
         let mut client = self.new_client();
@@ -357,7 +356,7 @@ impl Cluster {
     }
 }
 
-/// Draws settings that make the log turn over within a run.
+/// Draws settings that make the log rotate within a run.
 fn settings(random: &mut Xoshiro256PlusPlus) -> Settings {
     Settings {
         segment_bytes: [256, 512, 1024][random.random_range(0..3)] << 10,

@@ -1,4 +1,4 @@
-//! What clients asked, when, and what came of it.
+//! Clients' requests, with their times and outcomes.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard};
@@ -17,20 +17,20 @@ pub(crate) struct Moment {
     pub(crate) ms: u64,
 }
 
-/// What a read must promise.
+/// The guarantee that a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
     Linearizable,
-    /// The same of whichever replica is asked: no node passes the question on.
+    /// The same at whichever replica is asked: no node forwards the request.
     AtReplica,
     Lease,
-    /// The answer says how old it is at most, and is not older than this many milliseconds.
+    /// The reply reports its maximum staleness, which is at most this many milliseconds.
     Stale {
         max_ms: Option<u64>,
     },
 }
 
-/// Where an answer stands in a shard's history: count and time grow along its log.
+/// A reply's position in a shard's history: count and time grow along its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct At {
     pub(crate) shard: u32,
@@ -38,7 +38,7 @@ pub(crate) struct At {
     pub(crate) applied: u64,
     /// The log time.
     pub(crate) now_ms: u64,
-    /// How old it says that it is at most, of a stale read.
+    /// For a stale read, its reported maximum staleness.
     pub(crate) staleness_ms: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) enum Ask {
     Read { freshness: Freshness },
 }
 
-/// What came of it.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The put is the mutation number `at.applied`.
@@ -74,7 +74,7 @@ pub(crate) enum Outcome {
     Absent { at: At },
     /// Nothing happened, and nothing will.
     NotApplied(String),
-    /// Nobody knows. Of a read: it has no answer.
+    /// The outcome is unknown. For a read: there was no reply.
     Unknown(String),
 }
 
@@ -106,7 +106,7 @@ struct Inner {
 }
 
 impl Outcome {
-    /// Returns where the answer stands, if there is one.
+    /// Returns the reply's position, if there is one.
     pub(crate) fn at(&self) -> Option<At> {
         match self {
             Self::Stored { at, .. }
@@ -150,7 +150,7 @@ impl History {
         self.mark(format_args!("client {client} has {outcome:?}"))
     }
 
-    /// Returns this moment, at which this happens.
+    /// Records an event, and returns the current moment.
     pub(crate) fn mark(&self, what: fmt::Arguments<'_>) -> Moment {
         self.trace.add(what);
         let ms = self.now_ms();

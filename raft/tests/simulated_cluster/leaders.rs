@@ -1,4 +1,4 @@
-//! Who leads what, as the nodes say; operators' transfers; and leaders that must come to rest.
+//! Leadership as the nodes report it, operators' transfers, and the check that leadership stabilizes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, LOOK_INTERVAL};
 use crate::locked;
 use crate::machine::{Machine, machine_of, node_on};
 
-/// How long leaders may take to come to rest once all is well.
+/// How long leaders may take to stabilize once all is well.
 const CALM_DOWN: Duration = Duration::from_secs(60);
 /// Most transfers of a shard meanwhile.
 const TRANSFERS_MAX: usize = 2;
@@ -58,14 +58,14 @@ impl Cluster {
         Some(Led { shard, leader, others })
     }
 
-    /// Returns which machine of some says that it leads a shard itself.
+    /// Returns which of these machines claims to lead a shard.
     pub(crate) fn leads_among(&self, shard: ShardId, some: &[usize]) -> Option<usize> {
         let mut statuses = self.statuses(shard).filter(|(machine, _)| some.contains(machine));
         let (machine, _) = statuses.find(|(machine, it)| it.leader == Some(node_on(*machine)))?;
         Some(machine)
     }
 
-    /// Has an operator ask one machine that another lead a shard.
+    /// Asks one machine, as an operator, to transfer a shard to another.
     pub(crate) async fn transfer(&self, asked: usize, shard: ShardId, to: usize) {
         let Some(process) = self.machines[asked].process() else { return };
         self.note(&format!("an operator asks m{} that m{} lead {shard}", asked + 1, to + 1));
@@ -76,8 +76,8 @@ impl Cluster {
         self.note(&format!("the operator has {answer:?}"));
     }
 
-    /// Checks that leaders come to rest once all is well: few transfers, and none leads much more
-    /// than its share, what an operator gave it aside.
+    /// Checks that leadership stabilizes once all is well: few transfers, and no node leads much more than its share,
+    /// apart from operators' choices.
     pub(crate) async fn calm_down(&self) {
         let begun = Instant::now();
         let mut leaders: BTreeMap<ShardId, (usize, Leading)> = BTreeMap::new();

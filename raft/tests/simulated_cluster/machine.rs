@@ -1,10 +1,10 @@
 //! One simulated machine: a disk, clocks, a place on the network, and at most one process.
 //!
-//! When D5 promises how long a key lives.
+//! When D5's guarantee on TTLs holds.
 //!
-//! The promise rests on a chain: each new leader has log time from a process that had it. Where a
-//! majority of a shard's machines was restarted before its processes could hear of the time, the
-//! chain is broken, and log time is taken from the wall clocks anew, which may be anywhere.
+//! The guarantee rests on a chain: each new leader gets log time from a process that had it. If a majority of a shard's
+//! machines restarts before its processes have learnt the time, the chain is broken, and log time restarts from the
+//! wall clocks, which may be arbitrary.
 //!
 //! The links between the machines: which are cut, and since when the others hold.
 
@@ -75,7 +75,7 @@ pub(crate) struct Machine {
     settings: Settings,
     running: watch::Sender<Option<Process>>,
     starts: AtomicU64,
-    /// When a process here last went on after it had been frozen.
+    /// When a process here last resumed after a freeze.
     thawed: Mutex<Option<Instant>>,
     /// The disk as the last process knows it: alive for as long as anything of that process is.
     life: Mutex<Option<Weak<dyn Disk>>>,
@@ -137,14 +137,14 @@ impl Machine {
         self.process().map(|process| process.node)
     }
 
-    /// Resolves when the process of this number is no more.
+    /// Resolves when the process of this number has ended.
     pub(crate) async fn gone(&self, number: u64) {
         let mut running = self.running.subscribe();
         let gone = |process: &Option<Process>| !matches!(process, Some(it) if it.number == number);
         drop(running.wait_for(gone).await);
     }
 
-    /// Has all that is asked of a seam traced.
+    /// Wraps a seam so that all its calls are traced.
     fn seen<T>(&self, inner: T) -> Seen<T> {
         Seen { inner, machine: self.index, trace: self.trace.clone() }
     }
@@ -239,7 +239,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Ends the process and empties the disk, as whoever gives the machine to another does.
+    /// Ends the process and wipes the disk, as for reuse of the machine.
     pub(crate) async fn wipe(&self) -> Result<(), String> {
         self.crash(Crash::Kill).await?;
         self.disk.remove_dir_all(Path::new("/data")).map_err(|error| error.to_string())
@@ -264,7 +264,7 @@ impl Machine {
         self.process().is_some_and(|process| process.freezer.is_frozen())
     }
 
-    /// Returns since when no process here has been frozen, if none is: `None` within for "ever".
+    /// Returns since when no process here has been frozen, if none is: an inner `None` means always.
     pub(crate) fn moving_since(&self) -> Option<Option<Instant>> {
         (!self.is_frozen()).then(|| *locked(&self.thawed))
     }
@@ -275,7 +275,7 @@ impl Machine {
         list(Path::new("/data/snapshots")).iter().map(|group| list(group).len()).sum()
     }
 
-    /// Returns why the process found that it must not go on, if it did.
+    /// Returns why the process stopped itself, if it did.
     pub(crate) fn failed(&self) -> Option<String> {
         self.node()?.failed().now_or_never()
     }
@@ -316,13 +316,12 @@ fn snapshots(disk: &Arc<dyn Disk>, data: &Path) -> Result<PlainSnapshots, String
     PlainSnapshots::open(Arc::clone(disk), &data.join("snapshots")).map_err(failed)
 }
 
-/// How long two processes must have been in touch until they have told each other the time: a
-/// redial, a handshake, an exchange.
+/// How long two processes must be connected to have exchanged the time: a redial, a handshake, an exchange.
 const HEARD_AFTER: Duration = Duration::from_secs(5);
-/// What is added to a stretch on both sides, in milliseconds: it is noticed late.
+/// Margin on both sides of an interval, in milliseconds: it is noticed late.
 const MARGIN_MS: u64 = 300;
 
-/// Follows which processes have the log time of one shard.
+/// Tracks which processes have the log time of one shard.
 #[derive(Debug)]
 pub(crate) struct Timekeeping {
     /// The machines that keep the shard.
@@ -346,7 +345,7 @@ impl Timekeeping {
         self.members.len()
     }
 
-    /// Looks at the cluster at this time.
+    /// Samples the cluster at this time.
     pub(crate) fn look(&mut self, now_ms: u64, machines: &[Machine], network: &Network) {
         let number = |&machine: &usize| Some((machine, machines[machine].process()?.number));
         let numbers: BTreeMap<_, _> = self.members.iter().filter_map(number).collect();
@@ -367,7 +366,7 @@ impl Timekeeping {
         }
     }
 
-    /// Processes that ended have no time any more; those in touch with one that has it do.
+    /// Processes that ended lose the time; those connected to one that has it get it.
     fn spread(&mut self, numbers: &BTreeMap<usize, u64>, in_touch: impl Fn(usize, usize) -> bool) {
         self.having.retain(|machine, number| numbers.get(machine) == Some(number));
         for (&one, &number) in numbers {
@@ -377,14 +376,14 @@ impl Timekeeping {
         }
     }
 
-    /// Returns the stretches of time, in milliseconds, within which lives are not promised.
+    /// Returns the intervals, in milliseconds, in which TTLs are not guaranteed.
     pub(crate) fn stretches(&self, now_ms: u64) -> Vec<(u64, u64)> {
         let open = self.broken_since.map(|since| (since.saturating_sub(MARGIN_MS), now_ms));
         self.stretches.iter().copied().chain(open).collect()
     }
 }
 
-/// Returns whether two processes have been in touch for long.
+/// Returns whether two processes have been connected long enough.
 fn in_touch(one: &Machine, other: &Machine, network: &Network) -> bool {
     let (Some(this), Some(that)) = (one.process(), other.process()) else { return false };
     let Some(linked) = network.linked_since(one.index, other.index) else { return false };
@@ -445,20 +444,20 @@ impl Network {
         self.fabric.reset(&host(one), &host(other));
     }
 
-    /// Has what is sent in one direction take longer.
+    /// Adds latency in one direction.
     pub(crate) fn slow(&self, from: usize, to: usize, delay: Duration) {
         self.links().slow.insert((from, to));
         self.fabric.slow(&host(from), &host(to), delay);
     }
 
-    /// Makes all directions as quick as they were.
+    /// Removes all added latency.
     pub(crate) fn quicken(&self) {
         for (from, to) in std::mem::take(&mut self.links().slow) {
             self.fabric.slow(&host(from), &host(to), Duration::ZERO);
         }
     }
 
-    /// Takes one cut of one direction back.
+    /// Undoes one cut of one direction.
     pub(crate) fn heal(&self, from: usize, to: usize) {
         let mut links = self.links();
         let cuts = links.cuts.get_mut(&(from, to)).expect("only what was cut is healed");
@@ -470,7 +469,7 @@ impl Network {
         }
     }
 
-    /// Returns since when two machines can talk, if they can: `None` within for "from the start".
+    /// Returns since when two machines can talk, if they can: an inner `None` means from the start.
     pub(crate) fn linked_since(&self, one: usize, other: usize) -> Option<Option<Instant>> {
         let links = self.links();
         let both = [(one, other), (other, one)];

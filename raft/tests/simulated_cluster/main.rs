@@ -9,25 +9,24 @@
 //!                     history ----> checks
 //! ```
 //!
-//! Time is tokio's, paused; one thread runs everything; all chances come from one seed. What is
-//! checked of a history stands in [`checks`] and, of transactions and counts, in [`bank`], what is checked of the cluster in [`cluster`] and
-//! [`leaders`]. A run founds its cluster while nodes die, goes through [`faults`], heals everything,
-//! and must then serve every key at every node, with equal replicas and, on some seeds, with leaders
-//! that come to rest.
+//! Time is tokio's, paused; one thread runs everything; all randomness comes from one seed. Histories are checked in
+//! [`checks`], transactions and counters in [`bank`], the cluster in [`cluster`] and [`leaders`]. A run bootstraps its
+//! cluster while nodes die, goes through [`faults`], heals everything, and must then serve every key at every node,
+//! with equal replicas and, on some seeds, stable leadership.
 //!
-//! Chance alone seldom asks the one question that a broken promise would answer wrongly, in the few
-//! milliseconds in which it would. So every fifth fault is a trap, which is made for a promise, and
-//! has [`probes`] ask where it would break. What is not simulated: clocks of different rates.
+//! Random requests rarely hit the few milliseconds in which a broken guarantee would give a wrong reply. So every fifth
+//! fault is a trap, which targets one guarantee and sends [`probes`] where it would break. Not simulated: clocks of
+//! different rates.
 //!
 //! ```text
-//!   SIM_SEEDS=n   runs n seeds instead of the usual few; one alone tells its faults
+//!   SIM_SEEDS=n   runs n seeds instead of the usual few; a single one prints its faults
 //!   SIM_FIRST=k   starts with seed k
 //!   SIM_TRACE=d   writes the trace of each seed to the directory d
-//!   RUST_LOG=...  shows what the nodes say
+//!   RUST_LOG=...  shows the nodes' logs
 //! ```
 //!
-//! A seed fixes everything: a run of it has the same [`trace`] on any thread, in any process. A
-//! seed that failed fails again the same way, with more said about it.
+//! A seed fixes everything: a run of it has the same [`trace`] on any thread, in any process. A seed that failed fails
+//! again the same way, with more output.
 
 mod bank;
 mod checks;
@@ -60,16 +59,16 @@ use self::trace::Traced;
 const SEEDS: u64 = 2;
 /// How many faults a run has.
 const FAULTS: u32 = 15;
-/// How long a founded cluster runs before the first fault.
+/// How long a new cluster runs before the first fault.
 const CALM: Duration = Duration::from_secs(6);
-/// Fewest answers in a run that say anything.
+/// Fewest replies for a run to be meaningful.
 const ANSWERS_MIN: usize = 200;
-/// Which seeds watch the leaders come to rest, which takes long.
+/// One seed in this many waits for leadership to stabilize, which takes long.
 const CALM_EVERY: u64 = 2;
-/// How many problems of a seed are told.
+/// How many problems of a seed are printed.
 const PROBLEMS_SHOWN: usize = 10;
 
-/// What came of a run.
+/// The result of a run.
 struct Run {
     notes: Vec<String>,
     records: Vec<Record>,
@@ -89,8 +88,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Has panics noted wherever they are caught: a task of a node that panics ends silently. Shows
-/// what the nodes say, if asked to.
+/// Records panics wherever they are caught: a node's task that panics ends silently. Shows the nodes' logs on request.
 fn prepare() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

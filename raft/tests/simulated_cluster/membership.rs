@@ -1,8 +1,8 @@
-//! Clusters whose nodes come and go, under faults: no acknowledged write may be lost, and every change
-//! must come to its end or be undone by itself.
+//! Membership changes under faults: no acknowledged write may be lost, and every change must complete or roll back by
+//! itself.
 //!
-//! Founds the cluster, while processes die: `init` is repeated until it succeeds, and there must be
-//! one cluster in the end.
+//! Bootstraps the cluster, while processes die: `init` is repeated until it succeeds, and there must be one cluster in
+//! the end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use crate::faults::Faults;
 use crate::machine::Machine;
 use crate::{CALM, PANICS, PROBLEMS_SHOWN, checks, number, prepare, runtime as paused};
 
-/// Machines that wait to be taken in.
+/// Spare machines that can join.
 const SPARES: usize = 3;
-/// Faults and wishes of a run.
+/// Faults and operator requests per run.
 const STEPS: u32 = 60;
 /// Time between two comparisons of all replicas.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const REST_TIMEOUT: Duration = Duration::from_secs(180);
 /// How many seeds run by default.
 const SEEDS: u64 = 1;
 
-/// What came of a run.
+/// The result of a run.
 struct Run {
     notes: Vec<String>,
     problems: Vec<String>,
@@ -68,7 +68,7 @@ async fn simulate(seed: u64) -> Run {
         cluster.expect(machine.stop().await);
     }
     let mut problems = cluster.problems();
-    // Log time is promised to last only where those who keep it stay.
+    // Log time is only guaranteed to be continuous while the members stay.
     let always = (0..=cluster.shards).map(|shard| (shard, vec![(0, u64::MAX)])).collect();
     problems.extend(checks::check(&cluster.history.take(), &always, &cluster.keys, cluster.evicts));
     problems.extend(cluster.bank.check());
@@ -191,18 +191,18 @@ fn nodes_come_and_go_and_nothing_acknowledged_is_lost() {
     assert!(0 < changes, "no shard's members ever changed");
 }
 
-/// How long a founding without faults may take.
+/// How long a bootstrap without faults may take.
 const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an operator waits for an answer while processes die.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Most foundings that are disturbed.
+/// Most bootstrap attempts that are disturbed.
 const DISTURBED_MAX: u32 = 4;
-/// Most changes to its disk that a process lives to make meanwhile.
+/// Most disk changes that a process makes meanwhile before it dies.
 const CHANGES_MAX: u64 = 80;
 /// Time between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts all machines and founds the cluster.
+/// Starts all machines and bootstraps the cluster.
 pub(crate) async fn found(seed: u64, cluster: &Arc<Cluster>) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed ^ (0xf0d << 32));
     for machine in cluster.machines.iter() {
@@ -213,7 +213,7 @@ pub(crate) async fn found(seed: u64, cluster: &Arc<Cluster>) {
     }
     let begun = Instant::now();
     loop {
-        // Where the founding began is where it can be gone on with.
+        // Bootstrap can only be resumed on the node where it began.
         let mut errors = Vec::new();
         for machine in cluster.machines.iter() {
             match cluster.init(machine, PATIENCE).await {
@@ -231,7 +231,7 @@ pub(crate) async fn found(seed: u64, cluster: &Arc<Cluster>) {
     }
 }
 
-/// Has some processes die at some change to their disks, while one of them founds the cluster.
+/// Makes some processes die at a disk change, while one of them bootstraps the cluster.
 async fn disturb(cluster: &Cluster, random: &mut Xoshiro256PlusPlus) {
     let count = cluster.machines.len();
     let founder = if random.random_bool(0.8) { 0 } else { random.random_range(0..count) };

@@ -1,7 +1,7 @@
-//! Probes: clients that ask one shard a lot for a moment, at machines of the schedule's choice.
+//! Probes: clients that send a burst of requests to one shard, at machines that the schedule chooses.
 //!
-//! A promise that is broken for a few milliseconds shows only to who asks in them. Usual clients
-//! are spread over everything, and wait for whoever does not answer; probes do neither.
+//! A guarantee that is broken for a few milliseconds shows only to requests in that window. Ordinary clients spread
+//! their load and wait for unresponsive nodes; probes do neither.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::history::{Ask, Freshness, If};
 
-/// Longest pause between two questions of a probe, in milliseconds.
+/// Longest pause between two requests of a probe, in milliseconds.
 const PAUSE_MS_MAX: u64 = 40;
 /// How long a probe waits for a read.
 const READ_PATIENCE: Duration = Duration::from_millis(150);
@@ -39,7 +39,7 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    /// Returns what will ask about these keys: nothing yet.
+    /// Returns an empty set of probes for these keys.
     pub(crate) fn new(cluster: &Arc<Cluster>, keys: Vec<usize>) -> Self {
         Self { cluster: Arc::clone(cluster), keys, stop: Arc::default(), tasks: Vec::new() }
     }

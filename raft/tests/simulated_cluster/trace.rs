@@ -1,5 +1,5 @@
-//! What happened in a run, in order: every connection, every segment of bytes that is sent and
-//! received, every change to a disk, every question and its answer, every fault.
+//! What happened in a run, in order: every connection, every segment of bytes that is sent and received, every change
+//! to a disk, every request and reply, every fault.
 //!
 //! Two runs of a seed have the same trace. Its hash is always kept, and its lines if they are
 //! asked for.
@@ -37,7 +37,7 @@ struct Inner {
     lines: Option<Vec<String>>,
 }
 
-/// What a trace comes to.
+/// A finished trace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Traced {
     pub(crate) events: u64,
@@ -109,8 +109,8 @@ impl<T> Seen<T> {
     }
 }
 
-/// An open file that is traced. Of what is written only the length is: the log's secrets are the
-/// system's, on purpose, and its checksums depend on them.
+/// A traced open file. Only the lengths of writes are traced: the log's secrets deliberately come from the system, and
+/// its checksums depend on them.
 #[derive(Debug)]
 struct SeenFile {
     path: PathBuf,
@@ -325,7 +325,7 @@ impl AsyncWrite for Seen<SeenEnd<Box<dyn AsyncWrite + Send + Unpin>>> {
 
 /// The seed that is run again and again.
 const SEED: u64 = 6;
-/// What must go wrong in it, so that all of that is known to repeat itself.
+/// The faults that it must contain, so that all of them are shown to be deterministic.
 const FAULTS: [&str; 4] = ["trap: ", " ms more", "an operator asks", "PowerCut"];
 /// How many lines are shown before the first that differs.
 const SHOWN_BEFORE: usize = 5;
@@ -340,7 +340,7 @@ pub(crate) fn save(directory: &Path, seed: u64, traced: &Traced) {
     fs::write(file(directory, seed), text).expect("SIM_TRACE names a directory");
 }
 
-/// Runs the seed in a process of its own: hash maps, addresses and thread numbers are others.
+/// Runs the seed in a process of its own: hash maps, addresses and thread numbers differ.
 fn lines_elsewhere(seed: u64) -> Vec<String> {
     let directory = tempfile::tempdir().expect("there is room for a trace");
     let program = std::env::current_exe().expect("this program has a name");
@@ -359,7 +359,7 @@ fn lines_elsewhere(seed: u64) -> Vec<String> {
     text.split_inclusive('\n').map(str::to_owned).collect()
 }
 
-/// Returns where two traces part, if they do.
+/// Returns where two traces diverge, if they do.
 fn parting(one: &[String], other: &[String]) -> Option<String> {
     let at = (0..one.len().max(other.len())).find(|&at| one.get(at) != other.get(at))?;
     let before = one[at.saturating_sub(SHOWN_BEFORE)..at].concat();

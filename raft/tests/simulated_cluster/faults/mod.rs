@@ -1,4 +1,4 @@
-//! What goes wrong, drawn from the seed.
+//! Faults, drawn from the seed.
 //!
 //! | fault                   | what it does                                                       |
 //! |-------------------------|--------------------------------------------------------------------|
@@ -33,13 +33,13 @@ mod traps;
 
 /// How long after its disk was told to fail a process may take to notice.
 const DOOM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most changes to its disk that a doomed process lives to make.
+/// Most disk changes that a doomed process makes before it dies.
 const DOOMED_CHANGES_MAX: u64 = 60;
 /// Longest sync of a slow disk, in milliseconds.
 const SLOW_SYNC_MS_MAX: u64 = 400;
 /// Longest delay of a slow link, in milliseconds.
 const SLOW_LINK_MS_MAX: u64 = 400;
-/// Which faults are traps.
+/// One fault in this many is a trap.
 const TRAP_EVERY: u32 = 5;
 /// Most bytes that a disk that is about to be full has left.
 const FREE_BYTES_MAX: u64 = 300 << 10;
@@ -77,7 +77,7 @@ impl Faults {
         }
     }
 
-    /// Checks that nobody stopped by himself.
+    /// Checks that no process stopped by itself.
     fn look(&self) {
         for machine in self.cluster.machines.iter() {
             if let Some(why) = machine.failed() {
@@ -137,7 +137,7 @@ impl Faults {
         if self.machine(machine).process().is_some() {
             return;
         }
-        // Whoever starts a process makes room for it.
+        // Free the disk before starting a process, as an operator would.
         self.machine(machine).disk.fill(u64::MAX);
         self.note(&format!("start m{}", machine + 1));
         if let Err(why) = self.machine(machine).start().await {
@@ -155,7 +155,7 @@ impl Faults {
         }
     }
 
-    /// Has a process die in the middle of some change to its disk: soon, or as it starts.
+    /// Makes a process die in the middle of a disk change: soon, or during startup.
     async fn doom(&mut self, machine: usize) {
         let changes = self.random.random_range(0..DOOMED_CHANGES_MAX);
         let crash = self.draw_crash(machine);
@@ -174,7 +174,7 @@ impl Faults {
         self.cluster.expect(ended);
     }
 
-    /// Takes the power, or the processes, of all machines at one instant.
+    /// Cuts the power, or kills the processes, of all machines at once.
     async fn crash_all(&mut self) {
         let crash = self.draw_crash(0);
         self.note(&format!("{crash:?} all"));
@@ -210,7 +210,7 @@ impl Faults {
         }
     }
 
-    /// Parts a minority from all others.
+    /// Partitions a minority from all others.
     fn split(&mut self, machine: usize) {
         let count = self.count();
         let mut minority = vec![machine];
@@ -229,7 +229,7 @@ impl Faults {
         }
     }
 
-    /// Isolates the machine that leads the shard of which this one thinks of first.
+    /// Isolates the leader of a random shard, as this machine knows it.
     fn isolate_leader(&mut self, machine: usize) {
         let status = self.machine(machine).node().map(|node| node.status());
         let shards = status.map(|status| status.shards).unwrap_or_default();
@@ -282,7 +282,7 @@ impl Faults {
         self.cluster.network.slow(from, to, Duration::from_millis(delay_ms));
     }
 
-    /// Has an operator ask a machine that any machine lead any shard.
+    /// Asks a machine, as an operator, to transfer a random shard to a random machine.
     async fn transfer(&mut self, machine: usize) {
         let shard = self.cluster.draw_shard(&mut self.random);
         let to = self.random.random_range(0..self.count());

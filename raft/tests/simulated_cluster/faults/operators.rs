@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(4);
 const PAUSE_MS_MAX: u64 = 1_500;
 
 impl Faults {
-    /// Carries out `steps` faults, half of them wishes of operators, then heals everything.
+    /// Carries out `steps` faults, half of them operator requests, then heals everything.
     pub(crate) async fn run_with_operators(mut self, steps: u32) {
         for _ in 0..steps {
             let pause_ms = self.random.random_range(10..PAUSE_MS_MAX);
@@ -30,7 +30,7 @@ impl Faults {
         }
     }
 
-    /// Gives machines whose node was taken off the map back as new ones. Nobody else may stop.
+    /// Recycles the machines of removed nodes as new ones. No other node may stop.
     pub(crate) async fn renew_those_who_left(&self) {
         for machine in self.cluster.machines.iter() {
             let Some(why) = machine.failed() else { continue };

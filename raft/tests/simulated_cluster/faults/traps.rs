@@ -1,4 +1,4 @@
-//! Traps: short schedules, each made so that one promise would be seen broken if it were not kept.
+//! Traps: short fault schedules, each designed to expose the violation of one guarantee.
 //!
 //! | trap     | what happens                                       | what would show                   |
 //! |----------|----------------------------------------------------|-----------------------------------|
@@ -17,8 +17,8 @@
 //! | divide   | a leader is cut off, at first with a replica that  | an index from a leader that is    |
 //! |          | is read from and then has another                  | none any more                     |
 //!
-//! A trap first heals everything and waits for one shard to be led by all its voters, then has
-//! [`Probes`] ask where the promise would break.
+//! A trap first heals everything and waits until all voters of one shard follow a leader, then sends [`Probes`] where
+//! the guarantee would break.
 
 use super::*;
 use crate::client::KEYS;
@@ -26,11 +26,11 @@ use crate::history::Freshness;
 use crate::leaders::Led;
 use crate::probes::{Probe, Probes};
 
-/// How long a shard may take to be led; it may be busy with what was healed.
+/// How long a shard may take to have a leader; it may still be recovering.
 const LED_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long somebody may take to lead in another's place.
+/// How long a failover may take.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time between two looks at who leads.
+/// Interval for polling the leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 /// How slow the disks are on which a vote takes long, in milliseconds.
 const SLOW_VOTE_MS: u64 = 250;
@@ -90,7 +90,7 @@ impl Faults {
         sleep(Duration::from_millis(self.random.random_range(ms))).await;
     }
 
-    /// Takes the leader away from its voters while it is asked.
+    /// Separates the leader from its voters while it serves requests.
     async fn depose(&mut self, led: &Led, mut probes: Probes) -> Probes {
         let leader = led.leader;
         probes.start(2, leader, LEASE);
@@ -117,7 +117,7 @@ impl Faults {
         probes
     }
 
-    /// Has a new leader, and writes, as soon after the old one was cut off as leases allow.
+    /// Gets a new leader, and writes, as soon after the old one was cut off as leases allow.
     async fn outlive(&mut self, led: &Led, mut probes: Probes) -> Probes {
         probes.start(4, led.leader, LEASE);
         for &other in &led.others {
@@ -151,7 +151,7 @@ impl Faults {
         probes
     }
 
-    /// Takes the power of a voter right after an election, and shows it the old leader alone.
+    /// Cuts a voter's power right after an election, then connects it only to the old leader.
     async fn forswear(&mut self, led: &Led, mut probes: Probes) -> Probes {
         let leader = led.leader;
         for &other in &led.others {
@@ -212,7 +212,7 @@ impl Faults {
         probes
     }
 
-    /// Has a replica hear late, and be heard late.
+    /// Delays a replica's traffic in both directions.
     async fn lag(&mut self, led: &Led, mut probes: Probes) -> Probes {
         let [late, prompt] = self.two(led);
         for (from, to) in [(led.leader, late), (late, led.leader)] {
@@ -262,7 +262,7 @@ impl Faults {
         self.cut_link(other, one);
     }
 
-    /// Cuts a link both ways, and breaks what goes over it.
+    /// Cuts a link both ways, and breaks its connections.
     fn sunder(&mut self, one: usize, other: usize) {
         self.cut_both(one, other);
         self.note(&format!("break m{} - m{}", one + 1, other + 1));
