@@ -47,7 +47,7 @@ impl Drop for Balancer {
     }
 }
 
-/// Returns the block of the manual that begins so, with the addresses of a cluster.
+/// Returns the block of the manual with this beginning, with the addresses of a cluster.
 fn settings(cluster: &Cluster, begin: &str) -> String {
     let at = MANUAL.find(begin).expect("the manual has it");
     let block = MANUAL[at..].split("```").next().expect("it ends").to_owned();

@@ -65,7 +65,7 @@ fn bench_compare_gets_right_answers_over_tls() {
 #[test]
 fn bench_compare_leaves_nothing_when_it_is_killed() {
     let _turn = turn();
-    // On a disk, which the directory for temporary files need not be.
+    // On a real disk, which the temporary directory may not be.
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let path = folder.path().to_str().expect("a plain name");
     let mut compare = bench(&format!("compare --only http-put --time 1h --dir {path}"));

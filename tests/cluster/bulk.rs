@@ -1,6 +1,6 @@
-//! Exports and imports: everything comes back, and what stops an import is told with its line.
+//! Exports and imports: everything round-trips, and an import error is reported with its line.
 //!
-//! `STEADFAST_TEST_BULK_KEYS` is how many keys one cluster gives another (20,000 by default).
+//! `STEADFAST_TEST_BULK_KEYS` is how many keys are copied between clusters (20,000 by default).
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
@@ -42,7 +42,7 @@ fn lines(count: usize) -> String {
     (0..count).map(|i| format!("{{\"key\": \"k{i:05}\", \"value\": \"{i}\"}}\n")).collect()
 }
 
-/// Returns the keys of an export, with what stands beside them.
+/// Returns the keys of an export, with their other fields.
 fn keys(text: &str) -> BTreeMap<String, Value> {
     let mut keys = BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with("{\"key")) {
@@ -181,7 +181,7 @@ fn a_reader_that_has_seen_enough_is_no_error() {
         drop(child.stdout.take());
         let ended = child.wait_with_output().expect("it is a child of ours");
         let said = String::from_utf8_lossy(&ended.stderr);
-        // That there are more keys than were listed is worth saying all the same.
+        // Keys beyond those listed are still reported.
         assert!(ended.status.success() && !said.contains("error"), "{words:?}: {ended:?}");
     }
 }
@@ -397,7 +397,7 @@ fn a_lost_majority_is_no_lost_data() {
         assert!(!refused.status.success() && why.contains("stop it first"), "{why}");
         assert!(!folder.join("stopped").exists(), "no file is left");
 
-        // The one that is left gives what it has, to whoever takes it as it is.
+        // The surviving node exports what it has, if the caller accepts that as it is.
         [0, 2].into_iter().for_each(|node| cluster.nodes[node].kill());
         let words = ["export", "-f", "alone", "--consistency", "stale"];
         done(&run(&cluster.nodes[1], &words, folder));
@@ -412,7 +412,7 @@ fn a_lost_majority_is_no_lost_data() {
         let told = run(&cluster.nodes[1], &read, folder);
         assert!(done(&told).starts_with("exported 901 keys to stopped"), "{told:?}");
         assert!(state_of(&data) == before, "nothing there has changed");
-        // The node can go on with it.
+        // The node can still start from its directory.
         cluster.nodes[1].start();
         cluster.nodes[0].start();
         cluster.wait_ready();

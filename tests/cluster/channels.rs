@@ -52,7 +52,7 @@ fn messages_reach_subscribers_at_every_node_once() {
         hears(subscriber, 0..3_000);
     }
 
-    // Who is at a node that dies misses what is published until he is back. Nobody else does.
+    // A subscriber at a node that dies misses messages until it reconnects. No other subscriber does.
     cluster.nodes[1].kill();
     assert_eq!(publish(&mut publisher, 3_000..4_000), 1_000);
     cluster.nodes[1].start_with(&["--redis", &format!("127.0.0.1:{}", ports[1])]);

@@ -157,7 +157,7 @@ fn client_batches_keep_their_order_while_a_leader_dies() {
             "node {node} has a part"
         );
     }
-    // The endpoint that the client was given goes; it knows the others from its table.
+    // The client's only endpoint dies; it knows the others from its table.
     cluster.nodes[0].kill();
     eventually("all are read again", || check().filter(|values| *values == keys));
     let listing = Listing { prefix: b"many".to_vec(), ..Listing::default() };
@@ -193,7 +193,7 @@ fn routing_client_survives_leader_moves_and_deaths() {
     }
     cluster.nodes[2].kill();
     for n in 0..30 {
-        // A connection that broke with the request on its way leaves doubt, and nothing else does.
+        // Only a connection that breaks with the request in flight gives an unknown outcome.
         if let Err(error) = put(n) {
             assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
         }

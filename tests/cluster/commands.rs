@@ -1,4 +1,4 @@
-//! Commands as people type them, at nodes of which one may stand still.
+//! CLI commands as people type them, against nodes of which one may be frozen.
 
 use std::fs;
 use std::io::Write;
@@ -14,7 +14,7 @@ use crate::process::PROGRAM;
 /// Shards of these clusters.
 const SHARDS: u32 = 3;
 
-/// Runs a command that knows all nodes, with something to read.
+/// Runs a command that knows all nodes, with some input.
 fn run(cluster: &Cluster, words: &[&str], input: &[u8]) -> Output {
     let endpoints: Vec<_> = cluster.nodes.iter().map(|node| node.http.to_string()).collect();
     let mut command = Command::new(PROGRAM);
@@ -78,7 +78,7 @@ fn a_node_that_stands_still_costs_a_command_a_moment() {
     ] {
         let code = if words == "cluster status" { 10 } else { 0 };
         let words: Vec<_> = words.split(' ').collect();
-        // A busy machine may need more than one attempt; who waits for the first node never succeeds.
+        // A busy machine may need more than one attempt; a command that waits for the first node never succeeds.
         eventually("the command succeeds at once", || {
             let begun = Instant::now();
             let output = run(&cluster, &words, input);

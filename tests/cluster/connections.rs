@@ -1,4 +1,4 @@
-//! Clients that are slow, silent, impatient or no clients at all, and what becomes of all others.
+//! Slow, silent, impatient and invalid clients, and their effect on all others.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -12,11 +12,11 @@ use crate::input::VALUE_BYTES_MAX;
 use crate::process::Process;
 use crate::refused::routes;
 
-/// Connections that say nothing.
+/// Idle connections.
 const IDLE: u64 = 2_000;
-/// Clients that go away: their writes are more than a shard takes on at a time.
+/// Clients that disconnect: their writes are more than a shard admits at a time.
 const GONE: usize = 70;
-/// Clients that ask for much and take nothing.
+/// Clients that request much and read nothing.
 const SLOW: usize = 40;
 /// What a node may hold for them.
 const SLOW_BYTES_MAX: u64 = 96 << 20;
@@ -34,7 +34,7 @@ fn two_thousand_idle_connections_hold_nobody_up() {
     });
     cluster.put(0, "k", b"v");
     assert_eq!(cluster.get(0, "k").as_deref(), Some(&b"v"[..]));
-    // Each of them may still speak.
+    // Each of them is still usable.
     let mut last = idle.pop().expect("there are many");
     last.write_all(b"GET /v1/kv/k HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").expect("open");
     let mut said = String::new();
@@ -56,7 +56,7 @@ fn slow_clients_are_served_and_delay_nobody() {
     slow.set_nodelay(true).expect("a socket");
     for byte in format!("{put}{value}{get}").bytes() {
         slow.write_all(&[byte]).expect("it is patient");
-        // Somebody else is served before each byte.
+        // Another client is served before each byte.
         cluster.put(0, "quick", &[byte]);
     }
     let mut said = Vec::new();
@@ -170,7 +170,7 @@ fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
     last.read_exact(&mut said).expect("an answer");
     assert_eq!(&said, b"HTTP/1.1 200");
 
-    // Something else in the process takes files, too.
+    // Something else in the process opens files, too.
     drop((idle, last));
     eventually("they have gone", || (node.files_open() <= own_files).then_some(()));
     let _idle: Vec<_> = (0..30).map(|_| connect()).collect();
@@ -209,8 +209,7 @@ fn a_refused_request_does_not_take_the_next_one_with_it() {
             assert!(answers[1].json()["version"].is_string());
         }
     }
-    // What is too much to skip ends the connection, and in order: a client that has sent it all gets
-    // its answer.
+    // A body too large to skip closes the connection, but cleanly: a client that has sent it all gets its answer.
     let much = vec![b'x'; 30 << 20];
     let head = format!("PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n", much.len());
     for _ in 0..5 {
@@ -219,7 +218,7 @@ fn a_refused_request_does_not_take_the_next_one_with_it() {
         let answer = exchange.answer();
         assert_eq!((answer.status, answer.header("connection")), (413, Some("close")));
     }
-    // One that waits for a word before it sends its body hears at once that it need not.
+    // A client that waits for 100 Continue is told at once not to send its body.
     let asked = Instant::now();
     let exchange = node.client().begin(format!("{head}Expect: 100-continue\r\n\r\n").as_bytes());
     let answer = exchange.answer();

@@ -1,4 +1,4 @@
-//! What is done to keys beyond one value read, stored or deleted.
+//! Operations on keys beyond a single get, put or delete.
 
 use serde_json::{Value, json};
 
@@ -93,7 +93,7 @@ fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
     assert_eq!((&again["succeeded"], again.get("revision")), (&json!(false), None));
     assert_eq!(again["results"][0]["get"]["value"], "3");
 
-    // The first step is undone, for the second cannot be taken.
+    // The first step is undone, because the second fails.
     let steps = json!([
         {"delete": {"key": "{a}x"}}, {"incr": {"key": "{a}y", "by": -1, "min": 0}}
     ]);
@@ -142,7 +142,7 @@ fn many_keys_are_written_and_read_at_once_wherever_they_are() {
         assert_eq!(item["result"]["get"]["value"], i.to_string(), "they come in order: {item}");
     }
 
-    // Operations on one key, and on one slot, take effect in order; what fails does not end them.
+    // Operations on one key, and on one slot, take effect in order; a failure does not stop the rest.
     let ops = json!({"ops": [
         {"put": {"key": "{s}n", "value": "1"}},
         {"incr": {"key": "{s}n", "by": 4}},
@@ -203,7 +203,7 @@ fn batch_checks_conditions_and_reports_each_operation() {
     assert_eq!(json!(statuses), json!([412, 412, 412]), "{answer}");
     assert_eq!(cluster.get(2, "k").as_deref(), Some(&b"1"[..]));
 
-    // A leader that still believes itself to be one, and whose followers hear nothing.
+    // A leader that still considers itself the leader, while its followers receive nothing.
     let leader = cluster.leader();
     cluster.followers().into_iter().for_each(|node| cluster.nodes[node].freeze());
     let both = json!({"ops": [{"put": {"key": "k", "value": "2"}}, {"get": {"key": "other"}}]});
@@ -352,7 +352,7 @@ fn every_node_reads_the_latest_write_in_its_own_replica() {
             assert_eq!(read(node, "5s").text(), value.to_string(), "at {node}");
         }
     }
-    // A leader that stands still: nobody else knows whether there is something newer.
+    // A frozen leader: no other node knows whether there is something newer.
     let (leader, [one, other]) = (cluster.leader(), cluster.followers());
     cluster.nodes[leader].freeze();
     assert_eq!(read(one, "100ms").status, 503);
@@ -433,7 +433,7 @@ fn operations_are_called_by_their_words(cluster: &Cluster) {
     }
 }
 
-/// At its memory bound a node takes what does not grow it.
+/// At its memory limit a node accepts writes that do not grow it.
 fn what_does_not_grow_a_full_node_succeeds(cluster: &Cluster) {
     let send = |method: &str, target: &str, body: &[u8]| {
         cluster.client(1).send(method, target, &[], body).expect("an answer")

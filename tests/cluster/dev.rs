@@ -1,4 +1,4 @@
-//! `steadfast dev`: a cluster in one command, and nothing of it afterwards.
+//! `steadfast dev`: a cluster in one command, which leaves nothing behind.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -24,7 +24,7 @@ const UP_MAX: Duration = Duration::from_secs(15);
 /// How long it may take to end, and all that belongs to it.
 const END_MAX: Duration = Duration::from_secs(10);
 
-/// A dev, and where its temporary directory and its words go.
+/// A dev process, with its temporary directory and its output.
 pub(crate) struct Dev {
     child: Child,
     started: Instant,
@@ -71,13 +71,13 @@ impl Dev {
         self.child = child.expect("the program starts");
     }
 
-    /// Returns what it said: to standard output and to standard error.
+    /// Returns its standard output and standard error.
     fn said(&self) -> (String, String) {
         let read = |name| fs::read_to_string(self.root.path().join(name)).expect("text");
         (read("stdout"), read("stderr"))
     }
 
-    /// Waits until it has said this, and returns all that it said since `from`.
+    /// Waits until it has printed this, and returns all its output since `from`.
     #[track_caller]
     fn says(&mut self, words: &str, from: usize) -> String {
         let waiting = format!("dev says {words:?}");
@@ -337,7 +337,7 @@ impl Terminal {
         self.program.try_clone().expect("a second handle").into()
     }
 
-    /// Returns whether keys come without Enter.
+    /// Returns whether keys are delivered without Enter.
     fn is_taken(&self) -> bool {
         !tcgetattr(&self.program).expect("a terminal").local_modes.contains(LocalModes::ICANON)
     }

@@ -1,4 +1,4 @@
-//! Data directories that are not what they were: each refuses, and says what to do.
+//! Replaced, rolled-back or damaged data directories: the node refuses each, and says what to do.
 
 use std::fs;
 use std::path::Path;
@@ -97,7 +97,7 @@ fn a_wiped_directory_does_not_vote_under_its_old_id() {
     let answer = node.client().send("GET", "/v1/kv/early0", &[], b"").expect("an answer");
     assert_eq!((answer.status, answer.code().as_str()), (503, "no-cluster"));
     still_serves(&cluster);
-    // It is nobody's: the cluster that its address belonged to does not take it back by itself.
+    // It belongs to no cluster: the one that had its address does not readmit it automatically.
     let answer = cluster.init(2, &cluster.peers());
     assert_eq!(answer.status, 409, "{}", answer.text());
     still_serves(&cluster);
@@ -132,8 +132,8 @@ fn a_log_from_before_is_refused_by_the_peers() {
     copy(&log, &kept);
     cluster.nodes[2].start();
     cluster.wait_ready();
-    // The peers hear of it every second, and save what they heard every second. What a log loses
-    // of its last second they cannot miss.
+    // The peers learn of it every second, and save that every second. They cannot detect a loss of the log's last
+    // second.
     let told = SystemTime::now() + 2 * Duration::from_secs(1);
     eventually("both peers remember", || {
         write_some(&cluster, "more");
@@ -204,7 +204,7 @@ fn a_torn_tail_that_was_not_synced_starts() {
     let mut cluster = with_history();
     for bytes in [1, 80, 88, 500] {
         write_some(&cluster, &format!("torn{bytes}-"));
-        // What follows the last entries is a marker or a hint, which nobody was answered for.
+        // What follows the last entries is a marker or a hint, on which no reply depended.
         let data = cluster.nodes[1].data.clone();
         cluster.check_equal();
         eventually("the last entries are vouched for", || {
@@ -213,7 +213,7 @@ fn a_torn_tail_that_was_not_synced_starts() {
         cluster.nodes[1].kill();
         let all = batches(&data);
         let last = all.last().expect("a log");
-        // A write that was cut off: the beginning of a batch behind the last.
+        // A torn write: the beginning of a batch after the last.
         last.follow_with(&all[all.len() / 2], bytes);
         last.tear(bytes.min(last.span - 1));
         cluster.nodes[1].start();

@@ -13,9 +13,8 @@
 //!
 //! And the page of metrics is compared with what a node exposes.
 //!
-//! `# -> TEXT, TEXT` behind a command says what it prints, among other things; `# -> TEXT` in a program
-//! (`// -> TEXT` in js), what it prints there. Other fences that name a language fail the test, so that no block
-//! goes by unseen.
+//! `# -> TEXT, TEXT` after a command gives part of its output; `# -> TEXT` in a program (`// -> TEXT` in js) gives its
+//! output at that point. Other fences that name a language fail the test, so that no block goes unchecked.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -52,7 +51,7 @@ enum Language {
 impl Language {
     const ALL: [Self; 3] = [Self::Python, Self::JavaScript, Self::Shell];
 
-    /// Returns what runs a program of its standard input, and how lines begin that say what it prints.
+    /// Returns the command that runs a program from standard input, and the prefix of expected-output lines.
     fn runs_with(self) -> ([&'static str; 2], &'static str) {
         match self {
             Self::Python => (["python3", "-"], "# -> "),
@@ -127,13 +126,13 @@ fn blocks(document: &Path) -> Vec<Block> {
     found
 }
 
-/// Joins lines that go on in the next one.
+/// Joins continued lines.
 fn commands(lines: &[&str]) -> Vec<String> {
     let text = lines.join("\n").replace("\\\n", " ");
     text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
 }
 
-/// Checks that a command succeeded and printed what is said behind it.
+/// Checks that a command succeeded and printed the expected output.
 #[track_caller]
 fn check(place: &str, command: &str, output: &Output) {
     let said = [&output.stdout[..], &output.stderr[..]].concat();
@@ -144,7 +143,7 @@ fn check(place: &str, command: &str, output: &Output) {
     }
 }
 
-/// Makes the program's name lead to it.
+/// Makes the program's name resolve to this build.
 fn with_program(command: &str) -> String {
     format!("steadfast() {{ {PROGRAM} \"$@\"; }}\n{}", named(command))
 }
@@ -221,14 +220,14 @@ fn every_command_of_the_documents_is_run_or_says_why_not() {
     assert!(COMMANDS_MIN <= ran, "{ran} commands were found");
 }
 
-/// Checks that what a block asks of the program is there: the program reads it, and is asked for
-/// help instead. Nothing else is run, for there is no path to anything.
+/// Checks that a block's commands and flags exist, by running them with a request for help. Nothing else runs, because
+/// the path is empty.
 fn read(block: &Block) {
     let mut script = format!(
         "cargo() {{ :; }}; install() {{ :; }}; sudo() {{ \"$@\"; }}\n\
          steadfast() {{ {PROGRAM} \"$@\" --help >/dev/null; }}\n"
     );
-    // What other programs do is theirs to say.
+    // Other programs are not checked.
     let known = ["steadfast ", "cargo ", "install ", "sudo "];
     let commands = block.commands.iter().map(|command| named(command));
     for command in commands.filter(|it| known.iter().any(|own| it.starts_with(own))) {
@@ -329,7 +328,7 @@ fn documented_membership_commands_work() {
                 hosts.set_up(next);
             }
             let script = with_program(&format!("{exports}{command}"));
-            // The nodes may still be starting; and all of this may be said twice.
+            // The nodes may still be starting, and these commands are idempotent.
             eventually(&format!("{}: {command}", block.place), || {
                 let output = hosts.script(&script, 1).output().expect("a shell");
                 if output.status.success() {
@@ -372,7 +371,7 @@ fn the_document_has_every_metric_of_a_node() {
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md");
     let document = fs::read_to_string(document).expect("it is there");
     assert!(document.contains(&table), "docs/metrics.md must have this table:\n{table}");
-    // The alerts ask for what there is.
+    // The alerts only use metrics that exist.
     let words = document.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
     for name in words.filter(|word| word.starts_with("steadfast_")) {
         assert!(exposed.contains(name), "docs/metrics.md has {name}, and no node");

@@ -12,7 +12,7 @@ use crate::process::{PROGRAM, Process};
 
 const SERVER_SENT: &str = "Accept: text/event-stream\r\n";
 
-/// A stream of events. HTTP/1.0 spares it the chunks.
+/// A stream of events. HTTP/1.0 avoids chunked encoding.
 struct Events {
     lines: std::io::Lines<BufReader<TcpStream>>,
     last_id: String,

@@ -1,4 +1,4 @@
-//! Founding a cluster while its nodes die, and what is founded in the end.
+//! Bootstrapping a cluster while its nodes die, and the resulting cluster.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,11 @@ use crate::{LOOK_INTERVAL, PATIENCE, eventually, rounds, seed};
 
 /// Shards beside the meta shard.
 const SHARDS: u32 = 6;
-/// Founding takes about this long, so kills fall within.
+/// Bootstrap takes about this long, so kills fall within.
 const FOUNDING: Duration = Duration::from_millis(1_500);
 
-/// Kill -9 of any node, at any moment while a cluster is founded, founds neither two clusters nor
-/// part of one: the same call goes on.
+/// Kill -9 of any node, at any moment of bootstrap, yields neither two clusters nor a partial one: the same call
+/// resumes.
 #[test]
 fn init_killed_at_each_step_and_repeated() {
     let mut random = StdRng::seed_from_u64(seed());
@@ -30,7 +30,7 @@ fn init_killed_at_each_step_and_repeated() {
         for (moment, victim) in moments {
             std::thread::scope(|scope| {
                 let (node, peers) = (&cluster.nodes[0], &peers);
-                // It may be cut off, fail, or be done: all of it is well.
+                // It may be cut off, fail or succeed: all are fine.
                 scope.spawn(move || drop(try_init(node, peers, SHARDS)));
                 std::thread::sleep(moment);
                 cluster.nodes[victim].signal(Signal::KILL);
@@ -45,7 +45,7 @@ fn init_killed_at_each_step_and_repeated() {
     }
 }
 
-/// Asks until the cluster is founded, and returns its id.
+/// Retries until the cluster exists, and returns its id.
 fn found(cluster: &Cluster, peers: &[String]) -> String {
     let began = Instant::now();
     loop {

@@ -15,7 +15,7 @@ pub(crate) const SMALL: &str = "segment_bytes = \"16MiB\"\nsegments_max = 3\n";
 pub(crate) const STEADY: &str =
     "segment_bytes = \"16MiB\"\nsegments_max = 3\nelection_ms_min = 2000\nelection_ms_max = 2500\n";
 
-/// As many clusters run as there are tests at once, but for those that are timed or fill the machine.
+/// As many clusters run as there are tests at once, except those that are timed or fill the machine.
 static TURN: RwLock<()> = RwLock::new(());
 
 /// The right to run a cluster.
@@ -37,7 +37,7 @@ fn alone() -> Turn {
     Turn::Alone { _guard: TURN.write().unwrap_or_else(PoisonError::into_inner) }
 }
 
-/// A cluster. Its processes and its files go when it is dropped.
+/// A cluster. Its processes and its files are removed when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Process>,
@@ -71,13 +71,12 @@ impl Cluster {
         cluster
     }
 
-    /// Starts three nodes and founds their cluster, with one shard beside the meta shard: most
-    /// tests look at one.
+    /// Starts three nodes and bootstraps their cluster, with one shard beside the meta shard: most tests look at one.
     pub(crate) fn found(settings: &str) -> Self {
         Self::found_with(settings, 1)
     }
 
-    /// Starts three nodes and founds their cluster, with so many shards beside the meta shard.
+    /// Starts three nodes and bootstraps their cluster, with this many shards beside the meta shard.
     pub(crate) fn found_with(settings: &str, shards: u32) -> Self {
         Self::start(settings).founded(shards)
     }
@@ -87,9 +86,9 @@ impl Cluster {
         Self::start_in(alone(), Path::new(PROGRAM), settings).founded(shards)
     }
 
-    /// Founds the cluster of nodes that belong to none, with so many shards beside the meta shard.
+    /// Bootstraps a cluster from fresh nodes, with this many shards beside the meta shard.
     pub(crate) fn founded(self, shards: u32) -> Self {
-        // A machine that stalls may cut it short. It goes on where it was.
+        // A machine that stalls may interrupt it. A retry resumes it.
         eventually("the cluster is founded", || {
             let answer = init_with(&self.nodes[0], &self.peers(), shards);
             assert!(matches!(answer.status, 200 | 201 | 503 | 504), "{}", answer.text());
@@ -104,7 +103,7 @@ impl Cluster {
         self.nodes.iter().map(|node| node.peer.to_string()).collect()
     }
 
-    /// Asks a node to found a cluster.
+    /// Asks a node to bootstrap a cluster.
     pub(crate) fn init(&self, node: usize, peers: &[String]) -> Answer {
         init(&self.nodes[node], peers)
     }
@@ -195,12 +194,12 @@ impl Cluster {
     }
 }
 
-/// Asks a node to found a cluster with one shard beside the meta shard.
+/// Asks a node to bootstrap a cluster with one shard beside the meta shard.
 pub(crate) fn init(node: &Process, peers: &[String]) -> Answer {
     init_with(node, peers, 1)
 }
 
-/// Asks a node to found a cluster with so many shards beside the meta shard.
+/// Asks a node to bootstrap a cluster with this many shards beside the meta shard.
 pub(crate) fn init_with(node: &Process, peers: &[String], shards: u32) -> Answer {
     try_init(node, peers, shards).expect("the node answers")
 }

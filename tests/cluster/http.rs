@@ -97,7 +97,7 @@ impl Client {
         exchange
     }
 
-    /// Sends bytes and goes away.
+    /// Sends bytes and disconnects.
     pub(crate) fn abandon(&self, bytes: &[u8]) {
         let mut stream = self.connect().expect("the node accepts");
         // The node may have answered, and closed, before it has read everything.
@@ -141,7 +141,7 @@ impl Exchange {
         self.0.get_mut().write_all(bytes).expect("the node reads");
     }
 
-    /// Waits until the answer has begun, and leaves it where it is.
+    /// Waits until the answer has begun, without consuming it.
     pub(crate) fn answered(&self) {
         assert_eq!(self.0.get_ref().peek(&mut [0]).expect("an answer"), 1);
     }
@@ -152,7 +152,7 @@ impl Exchange {
     }
 }
 
-/// Returns whether a connection that stood idle is still open, as far as was heard.
+/// Returns whether an idle connection is still open, as far as is known.
 fn is_open(stream: &BufReader<TcpStream>) -> bool {
     let stream = stream.get_ref();
     let peek = || {
@@ -186,7 +186,7 @@ fn answer(stream: &mut BufReader<TcpStream>, head: bool) -> io::Result<Answer> {
     Ok(answer)
 }
 
-/// Reads a body that comes in pieces. One whose end does not come is an error.
+/// Reads a chunked body. A missing last chunk is an error.
 fn chunks(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     loop {

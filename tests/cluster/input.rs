@@ -121,7 +121,7 @@ fn bad_requests_are_refused_and_change_nothing() {
     assert_eq!(cluster.nodes[0].metric("steadfast_shard_mutations{shard=\"1\"}"), mutations);
 }
 
-/// The limits of a head are met before those of the HTTP library, which says nothing.
+/// Our header limits apply before those of the HTTP library, which gives no explanation.
 #[test]
 fn oversized_heads_and_bad_methods_get_clear_errors() {
     let cluster = Cluster::found(STEADY);
@@ -259,7 +259,7 @@ fn bodies_are_bounded_however_they_come() {
     assert_eq!(chunked("broken", "zz\r\nabc\r\n").status, 400);
     assert_eq!(cluster.get(0, "endless"), None);
     assert_eq!(cluster.get(0, "broken"), None);
-    // A body that ends before its end is no write.
+    // A truncated body writes nothing.
     let cut = b"PUT /v1/kv/cut?timeout=300ms HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nabc";
     let answer = cluster.client(node).raw(cut, false).expect("an answer");
     is_problem(&answer, 408, "body-timeout");
@@ -459,7 +459,7 @@ fn founding_goes_on_once_all_nodes_are_there() {
         "{}",
         answer.text()
     );
-    // Whoever was told to found the cluster may die half way.
+    // The node that bootstraps the cluster may die half way.
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     cluster.nodes[2].start();

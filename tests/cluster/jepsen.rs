@@ -1,6 +1,6 @@
 //! The fault-injection harness, as `steadfast jepsen` runs it: a program that `cargo test` and `cargo build` make
-//! beside the server, but not `cargo test --test cluster` alone. What takes root and namespaces is run only if
-//! `STEADFAST_TEST_NETNS=1` asks for it, and fails if it cannot be run then.
+//! beside the server, but not `cargo test --test cluster` alone. Tests that need root and namespaces run only with
+//! `STEADFAST_TEST_NETNS=1`, and then fail if they cannot run.
 
 use std::io::Write;
 use std::path::Path;
@@ -42,8 +42,8 @@ fn processes_of(folder: &Path) -> Vec<String> {
     lines.filter(|line| line.contains(folder) && line.contains(" start ")).collect()
 }
 
-/// Asserts that a run was judged, and proven right by each checker but coverage: how much is done
-/// between two faults depends on what else this machine has to do.
+/// Asserts that a run was checked, and passed every checker except coverage: how much is done between two faults
+/// depends on what else this machine has to do.
 fn assert_right(ended: &Output, folder: &Path) {
     let said = String::from_utf8_lossy(&ended.stderr);
     println!("{said}");
@@ -96,11 +96,11 @@ fn a_run_breaks_heals_and_reads_back() {
     assert_eq!(printed["operations"], results["operations"]);
     assert!(run(&["export", dir]).status.success());
     let edn = std::fs::read_to_string(folder.join("history.edn")).expect("an export");
-    // What marks the end of a history is no event of Knossos's.
+    // The end marker of a history is not a Knossos event.
     assert_eq!(edn.lines().count() + 1, history.lines().count());
 }
 
-/// The second node's log is damaged where it was durable: it must not go on, and is not called ill for it.
+/// The second node's log is damaged where it was durable: it must stop, and that does not count as a failure.
 #[test]
 fn a_node_that_must_not_go_on_is_no_fault_of_the_cluster() {
     let _turn = turn();
@@ -147,7 +147,7 @@ fn a_run_that_is_interrupted_leaves_no_process() {
 #[test]
 fn power_cuts_lose_nothing_and_nothing_of_the_run_stays() {
     if std::env::var_os("STEADFAST_TEST_NETNS").is_none_or(|value| value != "1") {
-        // Straight to standard error, which the test runner does not keep to itself.
+        // Straight to standard error, which the test runner does not capture.
         drop(writeln!(
             std::io::stderr(),
             "SKIPPED, NOT PASSED: power cuts in namespaces. Run it as root with STEADFAST_TEST_NETNS=1"
@@ -250,7 +250,7 @@ fn a_fault_that_was_asked_for_and_skipped_is_never_green() {
     assert_eq!(ended.status.code(), Some(13), "{said}");
     assert!(said.contains("power-cut: needs root, and --env netns"), "{said}");
     assert!(!said.contains("operations ok"), "it was to be quiet: {said}");
-    // Whoever judges it again comes to the same.
+    // Checking it again gives the same verdict.
     let again = run(&["check", dir]);
     assert_eq!(again.status.code(), Some(13));
     let found = String::from_utf8_lossy(&again.stdout);

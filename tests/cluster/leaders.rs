@@ -1,4 +1,4 @@
-//! Who leads: spread over the nodes whatever happens to them, and where operators want it.
+//! Leader balancing: leaders stay spread over the nodes through faults, and go where operators want them.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::{eventually, seed, within};
 
 /// Shards besides the meta shard.
 const SHARDS: u32 = 6;
-/// How long leaders may take to be even again: a node must have been stable for 5 s.
+/// How long leaders may take to rebalance: a node must have been stable for 5 s.
 const EVEN_MAX: Duration = Duration::from_secs(30);
 /// The same where shards have moved as often as they may within a minute.
 const EVEN_AFTER_RESTARTS_MAX: Duration = Duration::from_secs(90);
@@ -117,7 +117,7 @@ fn transfer(cluster: &Cluster, node: usize, to: usize) -> Answer {
 fn a_leader_goes_where_an_operator_wants_it_and_nobody_notices() {
     let cluster = Cluster::found(STEADY);
     let load = Load::start(&cluster, seed(), Plan::default());
-    // A node that has only just come is not asked to lead.
+    // A node that has only just started is not asked to lead.
     eventually("all have been up for a moment", || {
         let leader = cluster.leader();
         let answers = (0..3).map(|to| transfer(&cluster, leader, to).status);

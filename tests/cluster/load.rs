@@ -27,7 +27,7 @@ use crate::http::{Answer, Client, Failure};
 const KEYS_PER_WRITER: usize = 4;
 /// Readers choose among the keys that were made last.
 const KEYS_READ: usize = 64;
-/// How long a client waits before it tries again where it was turned away.
+/// How long a client waits before it retries after a rejection.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
 /// How much load.
@@ -51,7 +51,7 @@ pub(crate) struct Load {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What came of the load.
+/// The result of the load.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) acknowledged: usize,
@@ -184,7 +184,7 @@ impl Load {
 }
 
 impl Drop for Load {
-    /// Says what stood in the way of a test that failed.
+    /// Prints the errors that clients saw, if the test failed.
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         if std::thread::panicking() {

@@ -1,14 +1,14 @@
-//! Clusters of real processes of the one binary, on real disks, and what becomes of them.
+//! Clusters of real processes of the one binary, on real disks, under faults.
 //!
 //! ```text
 //!   process      one node: started, signalled, killed, watched
-//!   harness      three of them, founded; some have the machine to themselves
+//!   harness      three of them as a cluster; some have the machine to themselves
 //!   http         a client that knows whether its request was sent
 //!   load         writers and readers, and the rules that every answer must keep
 //!   segments     the log's bytes on disk, found without the program's help
 //!   founding kills leaders stops directories input peers views pressure size tokens    what is done to them
 //!   membership   nodes come and go by the commands of operators
-//!   upgrade      a released build gives way to this one
+//!   upgrade      rolling upgrades from released builds
 //!   surroundings no standard error, no files to open, other users
 //!   connections  clients that are slow, silent or gone
 //!   balancers    nginx and HAProxy in front of three nodes
@@ -24,18 +24,16 @@
 //!   channels     publish and subscribe
 //!   events       event streams over HTTP
 //!   client       the Rust client: routing, and its examples
-//!   commands     what people type, also while a node stands still
+//!   commands     CLI commands, also while a node is frozen
 //!   documents    every command that the documents show
 //!   dev          the same from `steadfast dev`, which starts and ends them itself
 //! ```
 //!
-//! `STEADFAST_TEST_ROUNDS` is how often leaders are killed (3 by default); all other counts follow
-//! from it. A failed test prints what the nodes wrote to standard error, and its seed.
-//! `STEADFAST_TEST_KEYS` and `STEADFAST_TEST_BULK_KEYS` are how many keys are listed while a leader dies,
-//! and how many one cluster gives another.
-//! `STEADFAST_TEST_RELEASED` is the folder of released builds: by default `../shared/released`, beside the
-//! repository.
-//! `STEADFAST_TEST_NETNS=1` runs, as root, what takes namespaces and disks too.
+//! `STEADFAST_TEST_ROUNDS` is how often leaders are killed (3 by default); all other counts follow from it. A failed
+//! test prints what the nodes wrote to standard error, and its seed. `STEADFAST_TEST_KEYS` and
+//! `STEADFAST_TEST_BULK_KEYS` are how many keys are listed while a leader dies, and how many are copied between
+//! clusters. `STEADFAST_TEST_RELEASED` is the folder of released builds: by default `../shared/released`, beside the
+//! repository. `STEADFAST_TEST_NETNS=1` also runs, as root, the tests that need namespaces and disks.
 
 #![expect(clippy::disallowed_methods, reason = "real processes live in real time")]
 #![expect(clippy::print_stdout, reason = "what was measured, and what a failed test needs")]
@@ -75,12 +73,12 @@ mod upgrade;
 mod views;
 mod waits;
 
-/// How long a condition that must come true may take. It never takes that long.
+/// Timeout for a condition that must come true. A passing test never reaches it.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Time between two looks at a condition.
+/// Interval for polling a condition.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often leaders are killed when nobody says.
+/// How often leaders are killed by default.
 const ROUNDS_DEFAULT: usize = 3;
 
 /// Returns how often leaders are killed.

@@ -1,4 +1,4 @@
-//! Nodes come and go by the commands of operators, who are told why where they may not.
+//! Operators add and remove nodes, and are told why when a change is refused.
 
 use std::io::Read;
 use std::process::{Child, Command, Output, Stdio};
@@ -42,7 +42,7 @@ fn done(cluster: &Cluster, words: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Checks that a command exits so, and says this.
+/// Checks a command's exit code and message.
 #[track_caller]
 fn refused(cluster: &Cluster, words: &str, code: i32, says: &str) {
     let output = command(cluster, words);
@@ -210,7 +210,7 @@ fn minds_interrupts(process: &Child) -> bool {
     caught.expect("a mask") & 1 << (Signal::INT.as_raw() - 1) != 0
 }
 
-/// Asks for what cannot be, at each route. The last node belongs to no cluster yet.
+/// Sends invalid requests to each route. The last node belongs to no cluster yet.
 fn bad_input_is_refused_and_begins_nothing(cluster: &Cluster) {
     let peer = |node: usize| cluster.nodes[node].peer.to_string();
     let none = Value::Null;
@@ -246,7 +246,7 @@ fn bad_input_is_refused_and_begins_nothing(cluster: &Cluster) {
     }
     let alone = send(cluster, 3, "POST", "/v1/placement/pause", &Value::Null);
     is_problem(&alone, 503, "no-cluster");
-    // What is so already is no error, and begins nothing either.
+    // A request that already holds is no error, and begins no operation.
     for (target, body) in [
         (nodes, json!({"peer": peer(1)})),
         ("/v1/cluster/nodes/1/undrain", Value::Null),
@@ -285,7 +285,7 @@ fn of_two_operators_with_one_plan_one_is_refused(cluster: &Cluster) {
     done(cluster, "placement resume");
 }
 
-/// Whoever is killed while members change.
+/// The node that is killed during a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Victim {
     /// The node that decides what moves next.
@@ -296,7 +296,7 @@ enum Victim {
     Target,
 }
 
-/// A cluster of three or four, and a machine that waits where there are three.
+/// A cluster of three or four nodes, with a spare machine if there are three.
 struct Changing {
     cluster: Cluster,
     random: StdRng,
@@ -325,7 +325,7 @@ impl Changing {
         })
     }
 
-    /// Asks for a change until it is begun: the cluster may still miss who was killed last.
+    /// Retries a change until it begins: the node that was killed last may still count as missing.
     fn begin(&self, method: &str, target: &str, body: &Value) -> u64 {
         eventually("the change begins", || {
             let asked = self.members().into_iter().next()?;
@@ -348,7 +348,7 @@ impl Changing {
         state == "done"
     }
 
-    /// Gives a machine whose node has left to another.
+    /// Recycles a machine whose node has left.
     fn renew(&mut self, at: usize) {
         let node = &mut self.cluster.nodes[at];
         if node.runs() {
@@ -359,7 +359,7 @@ impl Changing {
         eventually("the new node lives", || node.answers("/livez").then_some(()));
     }
 
-    /// Changes the members, with a kill in the middle of it, and sees to it that all is well after.
+    /// Changes the members, with a kill in the middle of it, and restores the cluster afterwards.
     fn change(&mut self, number: usize, victim: Victim) {
         let members = self.members();
         let leaves = members[self.random.random_range(0..members.len())];
@@ -432,7 +432,7 @@ fn a_change_comes_to_its_end_whoever_is_killed_in_its_middle() {
         changing.change(number, victims[number % victims.len()]);
     }
     let Changing { mut cluster, .. } = changing;
-    // The rules are checked at members: whoever waits for a cluster has no keys.
+    // The rules are checked on members: a node without a cluster has no keys.
     cluster.nodes.retain(|node| node.answers("/readyz"));
     load.finish(&cluster);
 }

@@ -1,4 +1,4 @@
-//! Strangers at the port of the peers: turned away, forgotten, and no trouble to anyone.
+//! Strangers on the peer port are rejected and forgotten, and disturb nothing.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use crate::{eventually, seed, within};
 
 /// Connections of each kind.
 const STRANGERS: usize = 20;
-/// Within this time a node lets go of a connection that says nothing.
+/// Within this time a node closes a silent connection.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 fn connect(cluster: &Cluster) -> TcpStream {
@@ -51,7 +51,7 @@ fn garbage_does_not_disturb_the_peers() {
         let mut bytes = vec![0; random.random_range(1..10_000)];
         random.fill_bytes(&mut bytes);
         let mut stream = connect(&cluster);
-        // It may be turned away before it has said all.
+        // It may be rejected before it has sent everything.
         stream.write_all(&bytes).ok();
         let began = Instant::now();
         rest(stream);
@@ -102,7 +102,7 @@ fn silent_connections_are_let_go() {
 #[test]
 fn peers_connect_while_strangers_wait_in_crowds() {
     let mut cluster = Cluster::found(SMALL);
-    // More than the node shakes hands with at a time.
+    // More than the node's limit of concurrent handshakes.
     let crowd: Vec<_> = (0..200).map(|_| connect(&cluster)).collect();
     cluster.nodes[1].kill();
     cluster.nodes[1].start();

@@ -1,4 +1,4 @@
-//! Much data and a follower that is away: memory and log stay within their bounds.
+//! Much data and a follower that is down: memory and log stay within their bounds.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ const TIGHT: &str =
     "segment_bytes = \"16MiB\"\nsegments_max = 3\nlog_memory_bytes_max = \"64MiB\"\n";
 const VALUE_BYTES: usize = (1 << 20) - 100;
 
-/// How hard the log is pressed.
+/// The parameters of the load.
 struct Pressure {
     settings: &'static str,
     clients: usize,

@@ -1,6 +1,6 @@
-//! One node: a process, its directory, its ports and what it says.
+//! One node: a process, its directory, its ports and its output.
 //!
-//! What a node lives in: standard error that takes nothing, signals, other users, too few files.
+//! A node's environment: unwritable standard error, signals, other users, too few descriptors.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -55,7 +55,7 @@ impl Process {
         Self { data, http, peer, program, environment, config, stderr, child: None }
     }
 
-    /// Starts it. What it says goes behind what its earlier processes said.
+    /// Starts it. Its output is appended to that of its earlier processes.
     pub(crate) fn start(&mut self) {
         self.start_with(&[]);
     }
@@ -72,7 +72,7 @@ impl Process {
         self.run(Command::new("sh").args(["-c", &limited, PROGRAM]), &[]);
     }
 
-    /// Starts it where nothing that it says can be written.
+    /// Starts it with unwritable output.
     pub(crate) fn start_unheard(&mut self) {
         let full = File::options().write(true).open("/dev/full").expect("there is one");
         self.spawn(Command::new(&self.program).env_clear(), &[], full);
@@ -114,7 +114,7 @@ impl Process {
         kill_process(Pid::from_child(child), signal).expect("it is a child of ours");
     }
 
-    /// Stops it in its tracks, and returns once it stands.
+    /// Freezes it, and returns once it has stopped.
     pub(crate) fn freeze(&self) {
         self.signal(Signal::STOP);
         let stat = format!("/proc/{}/stat", self.pid());
@@ -124,7 +124,7 @@ impl Process {
         });
     }
 
-    /// Lets it go on.
+    /// Resumes it.
     pub(crate) fn thaw(&self) {
         self.signal(Signal::CONT);
     }
@@ -155,7 +155,7 @@ impl Process {
         assert!(ended.success(), "{ended}");
     }
 
-    /// Returns what it said since it was last started.
+    /// Returns its output since it was last started.
     pub(crate) fn said(&self) -> String {
         let all = fs::read(&self.stderr).unwrap_or_default();
         let all = String::from_utf8_lossy(&all);
@@ -223,10 +223,10 @@ impl Process {
         stats.filter_map(user_ticks).sum()
     }
 
-    /// Bounds the files and sockets that it may open from now on. `None`: as many as ever.
+    /// Bounds the files and sockets that it may open from now on. `None`: the original limit.
     pub(crate) fn limit_files(&self, most: Option<u64>) {
         let pid = self.child.as_ref().map(Pid::from_child);
-        // It has taken all that it inherited.
+        // It has raised its limit to the inherited maximum.
         let inherited = getrlimit(Resource::Nofile);
         let limit = Rlimit { current: most.or(inherited.maximum), ..inherited };
         prlimit(pid, Resource::Nofile, limit).expect("it is a child of ours");

@@ -1,7 +1,7 @@
 //! Clients that speak the Redis protocol.
 //!
-//! What Redis has comes over: from a file that it saved, and from a server that runs. That is a node here: it
-//! answers as Redis does.
+//! Imports from Redis: from a saved file, and from a running server. Here that server is a node, which replies as Redis
+//! does.
 //!
 //! A queue of jobs: workers wait for them by `BLPOP`, and the leader dies.
 
@@ -74,7 +74,7 @@ fn redis_clients_are_served_at_any_node() {
     let read = dev.client(3).send("GET", "/v1/kv/session", &[], b"").expect("an answer");
     assert_eq!((read.status, &*read.text()), (200, "data"));
 
-    // A pipeline is answered in order, and what is under one key happens in order.
+    // A pipeline is answered in order, and commands on one key run in order.
     let count = 3_000;
     let commands = |n| format!("INCR hits\r\nSET key{n} {n}\r\nGET key{n}\r\n");
     first.send(&(1..=count).map(commands).collect::<String>());
@@ -84,7 +84,7 @@ fn redis_clients_are_served_at_any_node() {
     }
     assert_eq!(second.ask("MGET key1 key2 none key3"), "[1, 2, nil, 3]");
 
-    // A transaction is carried out whole, unless what it watches has changed.
+    // A transaction runs atomically, unless a watched key has changed.
     assert_eq!(first.ask("WATCH {a}1"), "OK");
     assert_eq!(
         [first.ask("MULTI"), first.ask("SET {a}1 x"), first.ask("GET {a}1")],
@@ -99,7 +99,7 @@ fn redis_clients_are_served_at_any_node() {
     );
     assert_eq!(second.ask("GET {a}1"), "y");
 
-    // What is wrong costs its own command, or its own connection.
+    // An error affects only its own command or connection.
     assert_eq!(first.ask("INCR session"), "error ERR value is not an integer or out of range");
     assert_eq!(first.ask("GET"), "error ERR wrong number of arguments for 'get' command");
     assert_eq!(first.ask("*1\r\n!"), "error ERR Protocol error: expected '$', got '!'");
@@ -128,7 +128,7 @@ fn each_slot_is_led_somewhere(port: u16) {
     assert!((1..50).contains(&moved), "each node leads some: {moved}");
 }
 
-/// An answer is a promise, and what is unknown is called so.
+/// An acknowledged write holds, and an unknown outcome is reported as such.
 fn counts_stay_exact_when_a_node_dies(client: &mut Redis, pid: u32) {
     let pid = Pid::from_raw(i32::try_from(pid).expect("a process")).expect("a process");
     let (mut counted, mut unknown) = (0, 0);
@@ -206,11 +206,11 @@ fn keys_of_redis_come_over_with_their_times_to_live() {
 /// Jobs of each producer.
 const JOBS: usize = 300;
 
-/// What became of what was pushed, or popped.
+/// The outcomes of pushes or pops.
 #[derive(Default)]
 struct Told {
     certain: Vec<String>,
-    /// Jobs of which nobody knows whether they are in the queue; of a pop there is no name.
+    /// Jobs with an unknown outcome; for a pop the name is unknown too.
     unknown: Vec<String>,
 }
 
@@ -224,7 +224,7 @@ fn each_job_is_done_once_though_the_leader_dies() {
     let pid = i32::try_from(pids[usize::from(leader) - 1]).expect("a process");
     let pid = Pid::from_raw(pid).expect("a process");
 
-    // Who waits before the leader dies is served by the next one.
+    // A client that blocks before the leader dies is served by the next one.
     let mut patient = Redis::connect(ports[0]);
     patient.send("BLPOP {jobs}later 0\r\n");
     let mut client = Redis::connect(ports[0]);

@@ -13,7 +13,7 @@ const TOKEN: &str = "not-easily-guessed-0123";
 /// Well formed, and of a cluster of another id.
 const FOREIGN_CURSOR: &str = "/v1/kv?cursor=AQAAAAAAAAAAAAAAAAAAAAFh";
 
-/// Target, body, and what must be said of them.
+/// Target, body, and the expected error.
 type Bad = (&'static str, String, u16, &'static str);
 
 fn puts(count: usize) -> Value {
@@ -52,7 +52,7 @@ fn shapes() -> Vec<Bad> {
         for body in
             ["", "{", "[]", "7", "null", "\"x\"", "{\"no\": 1}", "{\"keys\": {}, \"ops\": 7}"]
         {
-            // Nothing means one more.
+            // An empty body increments by one.
             if (target, body) != ("/v1/incr/k", "") {
                 bad.push((target, body.to_owned(), 400, "bad-json"));
             }
@@ -63,7 +63,7 @@ fn shapes() -> Vec<Bad> {
     bad
 }
 
-/// What the keys stand against.
+/// Requests that the stored values make invalid.
 fn refused_by_state() -> Vec<Bad> {
     let across = json!({"then": [{"get": {"key": "foo"}}, {"put": {"key": "bar", "value": "v"}}]});
     vec![
@@ -174,7 +174,7 @@ fn every_route_wants_the_token_and_no_change_comes_from_another_site() {
             is(answer, 403, "foreign-origin");
         }
     }
-    // A page can send what it likes with some types alone; each body must say that it is none of them.
+    // A web page can send any body, but only with some content types; each body must declare another type.
     for target in ["/v1/mget", "/v1/batch", "/v1/txn", "/v1/incr/k", "/v1/cluster/init"] {
         let form = ("Content-Type", "text/plain");
         let answer = send("POST", target, &[("Authorization", &right), form]);

@@ -61,7 +61,7 @@ impl Batch {
         fs::write(&self.path, bytes).expect("a segment");
     }
 
-    /// Writes the first `bytes` of another batch behind it, as if a write had been cut off.
+    /// Writes the first `bytes` of another batch after it, as if a write had been cut off.
     pub(crate) fn follow_with(&self, other: &Self, bytes: usize) {
         let source = fs::read(&other.path).expect("a segment");
         let mut target = fs::read(&self.path).expect("a segment");

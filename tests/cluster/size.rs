@@ -1,5 +1,4 @@
-//! Many keys: what they take of memory, what snapshots cost those who write, how soon a node is
-//! back.
+//! Many keys: their memory use, the cost of snapshots to writers, and restart time.
 //!
 //! ```text
 //!   load every key once   overwrite keys at random           stop and start a node
@@ -25,7 +24,7 @@ use crate::http::Client;
 use crate::{LOOK_INTERVAL, eventually, seed, within};
 
 const KEYS_DEFAULT: usize = 10_000;
-/// From so many keys on, bounds are checked.
+/// From this many keys on, bounds are checked.
 const KEYS_CHECKED: usize = 1_000_000;
 const VALUE_BYTES: usize = 256;
 const SHARDS: u32 = 6;
@@ -61,7 +60,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Looks at all nodes until `done`.
+    /// Polls all nodes until `done`.
     fn watch(cluster: &Cluster, done: &AtomicBool) -> Self {
         let mut seen = Self::default();
         let mut since = None;

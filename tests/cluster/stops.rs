@@ -1,4 +1,4 @@
-//! Processes that stand still, and processes that are asked to stop.
+//! Frozen processes, and graceful stops.
 //!
 //! Processes that are killed under load lose nothing.
 
@@ -19,9 +19,9 @@ use crate::process::Process;
 
 /// How long a node may take to stop when it is asked to.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(8);
-/// Requests to a leader that stands alone.
+/// Requests to an isolated leader.
 const ATTEMPTS: usize = 10;
-/// How long a node that stops lets connections stand idle.
+/// How long a stopping node keeps idle connections open.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
 #[test]
@@ -104,7 +104,7 @@ fn a_node_that_is_asked_to_stop_hands_over_and_ends_well() {
     only_turned_away(&load.finish(&cluster));
 }
 
-/// Clients of a node that stops find nobody there. Nothing else.
+/// Clients of a stopping node are turned away, and see no other error.
 #[track_caller]
 pub(crate) fn only_turned_away(outcome: &Outcome) {
     let expected = |how: &str| how == "not sent: connection refused";
@@ -216,7 +216,7 @@ fn a_node_of_no_cluster_stops_at_once() {
     assert!(asked.elapsed() < IDLE_MAX, "{:?}", asked.elapsed());
 }
 
-/// The promise: a leader's death keeps writers waiting for less than this.
+/// The guarantee: a failover blocks writers for less than this.
 const GAP_MAX: Duration = Duration::from_secs(2);
 /// Writes between two kills.
 const WRITES_PER_ROUND: usize = 200;
@@ -247,7 +247,7 @@ fn killed_leaders_lose_nothing_and_are_soon_replaced() {
         at(100),
         gaps.len()
     );
-    // Of a few, the longest tells more of the machine than of the cluster.
+    // With few samples, the maximum says more about the machine than about the cluster.
     assert!(at(if gaps.len() < 100 { 50 } else { 99 }) < GAP_MAX, "{gaps:?}");
 }
 

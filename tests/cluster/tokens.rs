@@ -1,4 +1,4 @@
-//! A cluster with a token: who does not show it gets nothing, and says what to do. Users get what is theirs.
+//! A cluster with a token: callers without it get nothing, and the error says what to do. Users get their own rights.
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -139,7 +139,7 @@ fn a_cluster_with_a_token_is_driven_with_it_and_not_without() {
             assert!(found.is_some_and(|it| it["verdict"] == "valid"), "{driven:?}: {results}");
         }
         let history = std::fs::read_to_string(root.path().join(workload).join("history.jsonl"));
-        // None of them asks for what it would be refused.
+        // None of them sends a request that would be refused.
         assert!(!history.expect("it was written").contains("\"error\":\"400"));
     }
     // Nothing of them is left.

@@ -1,4 +1,4 @@
-//! Released builds give way to this one, a node at a time, and may come back.
+//! Rolling upgrades from released builds to this one, and rollbacks.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -43,7 +43,7 @@ fn unpack(packed: &Path, to: &Path) {
     fs::set_permissions(to, Permissions::from_mode(0o755)).expect("it is there");
 }
 
-/// Has a node go on as another build, under load.
+/// Restarts a node as another build, under load.
 fn exchange(cluster: &mut Cluster, load: &Load, node: usize, program: &Path) {
     load.wait_for(WRITES);
     let asked = Instant::now();
@@ -75,7 +75,7 @@ fn released_builds_are_replaced_under_load_one_by_one() {
         let new = Path::new(PROGRAM);
         let mut cluster = Cluster::start_as(&old, SMALL).founded(SHARDS);
         let load = Load::start(&cluster, seed(), Plan::default());
-        // The first goes back once: whoever is in doubt can.
+        // The first node is rolled back once, to show that an operator can.
         for (node, program) in [(0, new), (0, &old), (0, new), (1, new)] {
             exchange(&mut cluster, &load, node, program);
         }

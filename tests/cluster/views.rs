@@ -1,4 +1,4 @@
-//! What a cluster shows of itself, and the commands that look at it.
+//! A cluster's status, and the commands that show it.
 
 use std::process::{Command, Output};
 
@@ -77,7 +77,7 @@ fn a_follower_without_a_majority_lives_and_says_that_it_is_not_ready() {
 }
 
 fn alone(mut cluster: Cluster, alone: usize) {
-    // What a node will remember of the others they tell it once a second.
+    // Nodes report what the others will remember of them once a second.
     eventually("each has heard of all replicas", || {
         let mut client = cluster.nodes[alone].client();
         let list = client.send("GET", "/v1/cluster/nodes", &[], b"").expect("an answer").text();
@@ -94,7 +94,7 @@ fn alone(mut cluster: Cluster, alone: usize) {
     assert!(view["unready"].is_string(), "{view}");
     let output = command(&cluster, &["cluster", "status"]);
     assert_eq!(output.status.code(), Some(10), "{output:?}");
-    // It knows what the others last told of themselves, and that it leads nothing any more.
+    // It knows what the others last reported, and that it leads nothing any more.
     let list = || serde_json::from_str::<Value>(&done(&cluster, &["node", "list", "-o", "json"]));
     eventually("it says how the nodes are", || {
         let list = list().expect("JSON");
@@ -234,7 +234,7 @@ fn commands_work_and_exit_as_promised() {
     assert_eq!(code(&["get", "greeting"]), Some(3));
     let leader = cluster.leader();
     cluster.nodes[leader].kill();
-    // Or the command's write could be forwarded to the dead leader, with an unknown outcome.
+    // Otherwise the command's write could be forwarded to the dead leader, with an unknown outcome.
     cluster.put((leader + 1) % 3, "led", b"again");
     done(&cluster, &["put", "after", "death"]);
     assert_eq!(done(&cluster, &["get", "after"]).trim_end(), "death");

@@ -1,4 +1,4 @@
-//! Reads that wait: for another version of a key, and for a replica to have come far enough.
+//! Blocking reads: for a new version of a key, and for a replica to catch up.
 
 use std::process::Command;
 use std::thread;
@@ -13,7 +13,7 @@ use crate::process::PROGRAM;
 
 /// How many wait at a node for keys of the one shard.
 const WAITS: &str = "steadfast_shard_key_waits{shard=\"1\"}";
-/// Long enough that nobody waits so long by accident.
+/// Long enough not to be reached by accident.
 const SOON: Duration = Duration::from_secs(10);
 
 fn get(cluster: &Cluster, node: usize, query: &str, etag: &str) -> Answer {
@@ -28,8 +28,8 @@ fn put(cluster: &Cluster, query: &str, value: &[u8]) -> String {
     answer.header("etag").unwrap_or_else(|| panic!("{}", answer.text())).to_owned()
 }
 
-/// Waits at each node for another version than `etag`, or with none for any, has `change` make one, and
-/// returns the answers.
+/// Waits at each node for a version other than `etag` (any version, without one), calls `change`, and returns the
+/// answers.
 fn waited(cluster: &Cluster, etag: Option<&str>, change: impl FnOnce()) -> Vec<Answer> {
     let known: Vec<_> = etag.map(|etag| ("If-None-Match", etag)).into_iter().collect();
     thread::scope(|scope| {
@@ -80,7 +80,7 @@ fn a_read_waits_for_another_version_and_hears_of_it_at_any_node() {
     assert_eq!((same.status, same.header("etag")), (304, Some(&*second)));
     assert!(Duration::from_millis(300) <= started.elapsed());
 
-    // Nobody writes when a key expires.
+    // A key expires without any client write.
     let dying = put(&cluster, "?ttl=3s", b"three");
     let expired = waited(&cluster, Some(&dying), || ());
     assert_eq!(expired.iter().map(|it| it.status).collect::<Vec<_>>(), [404; 3]);

@@ -1,4 +1,4 @@
-//! Rules for documents: links lead somewhere, the tests they name exist, and the book has them all.
+//! Rules for documents: links resolve, the tests they name exist, and the book has them all.
 
 use super::bite::bites;
 use super::*;
@@ -24,8 +24,7 @@ fn linked(document: &Source) -> Vec<(String, &str)> {
     found.collect()
 }
 
-/// A document's links lead somewhere: to a file, by the judgement of `exists`, and to a heading of it,
-/// if it is one of `documents`.
+/// A document's links resolve: to a file, according to `exists`, and to a heading of it, if it is one of `documents`.
 fn links(document: &Source, documents: &[Source], exists: impl Fn(&str) -> bool) -> Vec<String> {
     let leads = |(path, heading): &(String, &str)| {
         let other = documents.iter().find(|other| other.path == *path);
@@ -47,8 +46,7 @@ fn has_heading(document: &Source, name: &str) -> bool {
         || document.text.contains(&format!("<a id=\"{name}\"></a>"))
 }
 
-/// The pages of the book link to each other alone. Nothing else is there where the book is read, so
-/// they name other files by their path.
+/// The pages of the book link only to each other. The published book has no other files, so they name those by path.
 fn book_links(document: &Source) -> Vec<String> {
     if !document.path.starts_with("docs/") {
         return Vec::new();
@@ -88,7 +86,7 @@ fn every_document_is_in_the_book() {
     check(paths.filter(lacks).map(|path| format!("docs/SUMMARY.md lacks {path}")));
 }
 
-/// What `deploy/` and the manual call the image is of this release.
+/// The image that `deploy/` and the manual name is of this release.
 #[test]
 fn images_are_of_this_release() {
     let files =

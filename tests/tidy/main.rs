@@ -1,15 +1,15 @@
-//! The rules of the house that neither the compiler nor clippy can hold.
+//! Project rules that neither the compiler nor clippy can enforce.
 //!
 //! - *Layers*: which module of `raft/` and which part of the node may use which, who may name
 //!   openraft, sled and axum, and what the state machine must not know of.
-//! - *Chance*: simulations repeat, for nothing in `raft/` draws from a generator without a seed.
+//! - *Randomness*: simulations are deterministic, because nothing in `raft/` uses an unseeded generator.
 //! - *Crates*: who depends on whom.
 //! - *Sizes*: lines of a file and of a function.
 //! - *Left-overs*: nothing unfinished, nothing that is not ASCII, no test that is never run.
 //! - *Documents*: see [`documents`].
 //!
-//! A rule is a function from one file to its complaints, so each is shown to bite on a small bad
-//! input. Code is searched by words: comments do not count, nor do tests where it says so.
+//! A rule is a function from one file to its complaints, so each is tested on a small bad input. Code is searched by
+//! words: comments do not count, nor do tests where it says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -79,10 +79,10 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("axum", &["src/http/", "bench/examples/"]),
 ];
 
-/// What draws from a generator that nobody seeds, or depends on one: a simulation must repeat.
+/// Names that use or depend on an unseeded generator: simulations must be deterministic.
 const CHANCES: &[&str] = &["HashMap", "HashSet", "RandomState", "ThreadRng", "thread_rng", "rng()"];
 
-/// What the state machine must not know of, for replicas must agree (D4).
+/// What the state machine must not use, because replicas must agree (D4).
 const IMPURE_WORDS: &[&str] = &[
     "async",
     "await",
@@ -193,7 +193,7 @@ fn node_parts(source: &Source) -> Vec<String> {
     complaints
 }
 
-/// Modules beside each other do not need each other: who reads one can leave out those above it.
+/// Sibling modules have no dependency cycles, so each can be read without those above it.
 fn siblings(folder: &str, sources: &[Source]) -> Vec<String> {
     let mut uses: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for source in sources {
@@ -208,7 +208,7 @@ fn siblings(folder: &str, sources: &[Source]) -> Vec<String> {
         let used = ways.iter().flat_map(|way| named_behind(source.product(), way));
         uses.entry(module).or_default().extend(used.filter(|used| *used != module));
     }
-    // What needs none of the others is no part of a circle, nor is what only such modules need.
+    // A module that needs none of the others is in no cycle, nor is one that only such modules need.
     loop {
         let left: BTreeSet<&str> = uses.keys().copied().collect();
         let needed: BTreeSet<&str> = uses.values().flatten().copied().collect();
@@ -220,7 +220,7 @@ fn siblings(folder: &str, sources: &[Source]) -> Vec<String> {
     uses.keys().map(|module| format!("{folder}{module}: in a circle with others here")).collect()
 }
 
-/// Returns the names that stand behind a path, alone or in braces.
+/// Returns the names that follow a path, alone or in braces.
 fn named_behind<'a>(text: &'a str, way: &str) -> Vec<&'a str> {
     let mut names = Vec::new();
     for (at, _) in text.match_indices(way) {
@@ -278,7 +278,7 @@ fn pure_state(source: &Source) -> Vec<String> {
     complaints
 }
 
-/// In `raft/`, chance is an input (decision 16): the module `runtime` alone may know other chances.
+/// In `raft/`, randomness is an input (decision 16): only the module `runtime` may use other sources.
 fn seeded(source: &Source) -> Vec<String> {
     if source.layer().is_none_or(|layer| layer == "runtime") {
         return Vec::new();
@@ -301,7 +301,7 @@ fn seeded(source: &Source) -> Vec<String> {
     complaints
 }
 
-/// The wall clock has one door.
+/// The wall clock is read in one place only.
 fn one_clock(source: &Source) -> Vec<String> {
     if source.path == "raft/src/clock.rs" {
         return Vec::new();
@@ -422,7 +422,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The files of the repository whose names end so. Hidden folders and what is built stay out.
+/// The files of the repository with this suffix, except hidden folders and build output.
 fn sources(ending: &str) -> Vec<Source> {
     let mut folders = vec![root().to_owned()];
     let mut sources = Vec::new();
