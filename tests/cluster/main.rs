@@ -6,21 +6,18 @@
 //!   http         a client that knows whether its request was sent
 //!   load         writers and readers, and the rules that every answer must keep
 //!   segments     the log's bytes on disk, found without the program's help
-//!   founding kills leaders stops directories input peers views pressure size tokens    what is done to them
+//!   founding leaders stops directories input peers views pressure size tokens    what is done to them
 //!   membership   nodes come and go by the commands of operators
 //!   upgrade      rolling upgrades from released builds
-//!   surroundings no standard error, no files to open, other users
 //!   connections  clients that are slow, silent or gone
 //!   balancers    nginx and HAProxy in front of three nodes
 //!   refused      bad JSON, and what every route refuses
 //!   data         counting, transactions, many keys at once
 //!   bulk         exports and imports
-//!   from_redis   imports of what Redis has
 //!   waits        reads that wait for a change, or for a replica
 //!   jepsen       the harness that injects faults, from its command line
 //!   bench        the load generator, from its command line
 //!   redis        clients that speak the Redis protocol
-//!   queues       jobs that workers wait for
 //!   channels     publish and subscribe
 //!   events       event streams over HTTP
 //!   client       the Rust client: routing, and its examples

@@ -10,7 +10,6 @@
 use std::io;
 
 use super::{ShardSnapshots, load};
-use crate::disk::is_full;
 use crate::limits;
 use crate::shard::compaction::SnapshotQueue;
 use crate::shard::content::Content;
@@ -84,7 +83,8 @@ impl ShardSnapshots {
             let turn = turns.loading().await;
             let mut loaded = self.load_at(position).await;
             drop(turn);
-            if matches!(&loaded, Err(SnapshotError::Io(error)) if is_full(error)) {
+            if matches!(&loaded, Err(SnapshotError::Io(error)) if error.kind() == io::ErrorKind::StorageFull)
+            {
                 // The reserve on a full disk has room for the copy of one snapshot.
                 let _alone = turns.pressed().await;
                 loaded = self.load_at(position).await;
