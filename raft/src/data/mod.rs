@@ -279,6 +279,7 @@ operations![
     &string::hyperloglog::PFMERGE,
     &script::FCALL,
     &script::FCALL_RO,
+    &string::delifeq::DELIFEQ,
 ];
 
 /// Longest name of an operation.

@@ -4,6 +4,7 @@ pub mod append;
 pub mod bitfield;
 pub mod bits;
 pub mod count;
+pub mod delifeq;
 pub mod get;
 pub mod getdel;
 pub mod getex;
