@@ -91,6 +91,9 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     let stale = Consistency::max_staleness(Duration::from_secs(60));
     let export = client.export_as(b"every/", None, stale).await?;
     println!("at most {:?} ms old", export.staleness_ms());
+
+    // Each call deletes as many keys as its timeout allows.
+    while !client.delete_prefix(b"every/").await?.complete {}
     Ok(())
 }
 

@@ -202,56 +202,12 @@ mod tests {
     use http_body_util::BodyExt;
     use serde_json::Value;
     use steadfast_raft::node::channels::notifications::NotifyFlags;
-    use tokio::sync::watch;
 
     use super::*;
     use crate::access::edit::{Edit, UserEdit};
-    use crate::access::tests::{CALLERS, allowed, check_table, edit, set_user, with_users};
+    use crate::access::tests::{CALLERS, allowed, check_table, edit, set_user};
+    use crate::http::fixture::{Connection, with_connection};
     use crate::http::routes::ROUTES;
-    use crate::http::{Capacity, Draining};
-
-    /// One connection, on which each request may be of another user, as behind a proxy.
-    struct Connection {
-        app: App,
-        caller: Caller,
-    }
-
-    fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) {
-        with_users(shards, async |node, gate| {
-            let (capacity, phase) =
-                (Capacity::new(None, crate::memory::Memory::new(None)), watch::Sender::default());
-            let slot = capacity.enter([127, 0, 0, 1].into(), capacity.place().await);
-            let draining = Draining::new(phase.subscribe(), None);
-            let app = App::new(node, gate, None, draining.clone(), capacity);
-            let (client, last_login) = (Arc::clone(&slot), LastLogin::default());
-            test(&Connection {
-                app,
-                caller: Caller { client, draining, is_plain: true, last_login },
-            })
-            .await;
-        });
-    }
-
-    impl Connection {
-        async fn begin(&self, user: Option<&str>, line: &str, body: &str) -> Response {
-            let (method, target) = line.split_once(' ').unwrap();
-            let media =
-                if target == "/v1/import" { "application/x-ndjson" } else { "application/json" };
-            let mut request =
-                Request::builder().method(method).uri(target).header("content-type", media);
-            if let Some(user) = user {
-                request = request.header(AUTHORIZATION, format!("Bearer {user}"));
-            }
-            Box::pin(self.app.answer(request.body(body.to_owned().into()).unwrap(), &self.caller))
-                .await
-        }
-
-        async fn ask(&self, user: &str, line: &str, body: &str) -> String {
-            let response = self.begin(Some(user), line, body).await;
-            String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into())
-                .unwrap()
-        }
-    }
 
     /// Returns a query and body that exercise all of a route's permissions on `app:k`.
     fn example(route: &Route) -> (&'static str, &'static str) {
@@ -261,6 +217,7 @@ mod tests {
             "publish" | "subscribe" => ("?channel=app:k", ""),
             "transact" => ("", r#"{"else": [{"delete": {"key": "app:k"}}]}"#),
             "command" => ("", r#"["DEL", "app:k"]"#),
+            "delete_prefix" => ("", r#"{"prefix": "app:k"}"#),
             "mget" => ("", r#"{"keys": ["app:k"]}"#),
             "batch" => ("", r#"{"ops": [{"delete": {"key": "app:k"}}]}"#),
             "import" => ("", "{\"key\": \"app:k\", \"value\": \"v\"}\n"),

@@ -8,6 +8,7 @@
 //!   kv/        request -> operation -> node -> result -> response; also counters and transactions
 //!   many       the same for each item of a multi-key request
 //!   list       keys in order, a page at a time
+//!   prefix     deletion by prefix
 //!   bulk/      export and import
 //!   events/    streaming responses
 //!   control/   bootstrap, status, administration, probes
@@ -53,6 +54,8 @@ mod capacity;
 mod connection;
 mod control;
 mod events;
+#[cfg(test)]
+mod fixture;
 mod head;
 mod kv;
 mod list;
@@ -61,6 +64,7 @@ mod many;
 mod metrics;
 mod openapi;
 mod ops;
+mod prefix;
 mod problem;
 mod query;
 mod routes;
@@ -69,7 +73,8 @@ pub(crate) use capacity::Capacity;
 pub(crate) use listener::Server;
 
 /// The metric labels of key routes.
-const ABOUT_KEYS: [&str; 8] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command"];
+const ABOUT_KEYS: [&str; 9] =
+    ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command", "delete_prefix"];
 /// Probe and operator routes, which may use the reserved connections.
 const FOR_OPERATORS: [&str; 2] = ["node", "cluster"];
 const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING);
@@ -78,6 +83,8 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING)
 #[derive(Clone, Debug)]
 struct App {
     node: Node,
+    /// Who sent the current request, if it needed a login.
+    login: Option<Arc<Login>>,
     gate: Arc<Gate>,
     metrics: Arc<Metrics>,
     draining: Draining,
@@ -93,7 +100,7 @@ impl App {
         draining: Draining,
         capacity: Arc<Capacity>,
     ) -> Self {
-        Self { node, gate, metrics: Arc::new(Metrics::new()), draining, capacity, tls }
+        Self { node, login: None, gate, metrics: Arc::new(Metrics::new()), draining, capacity, tls }
     }
 
     /// Answers one request, whatever happens.
@@ -150,7 +157,11 @@ impl App {
         let Some(route) = route else {
             return Ok(routes::refusal(request.method(), request.uri()));
         };
-        let for_user = login.as_ref().map(|it| Self { node: it.node.clone(), ..self.clone() });
+        let for_user = login.as_ref().map(|it| Self {
+            node: it.node.clone(),
+            login: Some(Arc::clone(it)),
+            ..self.clone()
+        });
         let app = for_user.as_ref().unwrap_or(self);
         if route.need != Need::Admin {
             let upload = Upload::meter(request.body_mut(), route.name, &self.capacity.memory.http);

@@ -151,13 +151,14 @@ fn refusal(status: u16, problem: &Value) -> Value {
 
 /// Returns what a route is about.
 fn tag(route: &Route) -> &'static str {
-    const KEYS: [&str; 9] = [
+    const KEYS: [&str; 10] = [
         "/v1/kv",
         "/v1/incr",
         "/v1/txn",
         "/v1/command",
         "/v1/mget",
         "/v1/batch",
+        "/v1/delete-prefix",
         "/v1/export",
         "/v1/import",
         "/v1/watch",

@@ -121,7 +121,12 @@ pub(super) fn value(
     Value::try_from(bytes).map_err(|error| refuse(413, "too-large", error.to_string()))
 }
 
-fn bytes(text: Option<String>, base64: Option<String>, name: &str) -> Result<Bytes, String> {
+/// Reads the field `name`, which is given as text or as base64url.
+pub(super) fn bytes(
+    text: Option<String>,
+    base64: Option<String>,
+    name: &str,
+) -> Result<Bytes, String> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into()),
         (None, Some(base64)) => {

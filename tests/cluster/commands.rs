@@ -123,6 +123,14 @@ fn any_number_of_keys_is_stored_read_and_deleted() {
     let with = |command| ["-oraw", command].into_iter().chain(names.iter().map(String::as_str));
     let read = done(&cluster, &with("mget").collect::<Vec<_>>(), b"");
     assert_eq!(read.stdout, vec!["v"; names.len()].join("\0").into_bytes());
+    for slip in [&["del", "--prefix", ""][..], &["del", "--prefix", "k", "1"]] {
+        assert_eq!(run(&cluster, slip, b"").status.code(), Some(2), "{slip:?}");
+    }
+    // With so short a timeout, it takes several requests.
+    let deleted = done(&cluster, &["del", "--prefix", "k1", "--timeout", "500ms"], b"");
+    assert!(deleted.stdout.starts_with(b"deleted "), "{deleted:?}");
+    assert_eq!(done(&cluster, &["list", "k1"], b"").stdout, b"");
+    done(&cluster, &["get", "k2"], b"");
     done(&cluster, &with("del").collect::<Vec<_>>(), b"");
     assert_eq!(done(&cluster, &["list"], b"").stdout, b"");
 

@@ -18,6 +18,7 @@ pub mod membership;
 pub mod namespace;
 pub mod number;
 pub mod ops;
+pub mod prefix;
 pub mod problem;
 pub mod routing;
 pub mod schema;

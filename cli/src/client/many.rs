@@ -2,14 +2,23 @@
 
 use super::fan_out::{BatchItem, BatchTemplate};
 use super::kv::Consistency;
-use super::{Client, ClientError};
+use super::{Call, Client, ClientError};
 use crate::api::key::to_key64;
 use crate::api::many::{BATCH_PATH, Item, MGET_PATH, ManyAnswer};
-use crate::api::ops::Op;
+use crate::api::ops::{Op, text_or_base64};
+use crate::api::prefix::{self, DeletePrefixAnswer, DeletePrefixRequest};
 use crate::api::problem::code;
 use crate::api::slot;
 
 impl Client {
+    /// Deletes keys that begin with `prefix`, which must not be empty, for as long as the timeout
+    /// allows. Repeat the call until the answer is `complete`. The deletion is not atomic.
+    pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeletePrefixAnswer, ClientError> {
+        let (prefix, prefix64) = text_or_base64(prefix);
+        let request = DeletePrefixRequest { prefix, prefix64 };
+        self.send(Call::post_json(prefix::PATH.to_owned(), &request)).await?.json(true)
+    }
+
     /// Reads any number of keys and returns one item per key, in order. A routed client asks the
     /// leaders concurrently; if one does not respond, its items report that.
     pub async fn mget(

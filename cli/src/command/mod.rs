@@ -219,6 +219,14 @@ pub enum CommandError {
         /// All lines up to this one are imported.
         lines: u64,
     },
+    /// A deletion by prefix failed after earlier requests had deleted keys.
+    #[error("{error}")]
+    PartlyDeleted {
+        /// Why the last request failed.
+        error: ClientError,
+        /// How many keys the earlier ones deleted.
+        deleted: u64,
+    },
     /// A key did not change in time.
     #[error("the key is still version {etag} after {}", duration::format_ms(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX)))]
     Unchanged {
@@ -307,6 +315,7 @@ impl CommandError {
     pub fn exit(&self) -> Exit {
         match self {
             Self::Client(error) | Self::Import { error, .. } => error.exit(),
+            Self::PartlyDeleted { .. } => Exit::OutcomeUnknown,
             Self::Cut { .. } => Exit::Unexpected,
             Self::Unchanged { .. } | Self::NotAppeared { .. } => Exit::WaitDeadline,
             Self::Usage { .. } | Self::Token(_) | Self::Tls(_) => Exit::Usage,
@@ -331,6 +340,10 @@ impl CommandError {
                     &format!("all up to that line is imported, {rest}"),
                     advice,
                 );
+            }
+            Self::PartlyDeleted { deleted, .. } => {
+                let state = format!("at least {deleted} keys were deleted, and others may remain");
+                return format_error(self, &state, "the same command deletes the rest");
             }
             Self::Cut { state, advice, .. } => return format_error(self, state, advice),
             Self::Unchanged { .. } | Self::NotAppeared { .. } => {

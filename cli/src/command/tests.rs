@@ -90,6 +90,8 @@ fn invalid_arguments_are_rejected() {
         "put a b --if-etag x;y",
         "put a b --if-absent --if-etag 7",
         "del a --if-etag",
+        "del --prefix",
+        "del --prefix a --if-etag 7",
         "incr",
         "txn",
         "mget",

@@ -12,6 +12,7 @@ use super::{CommandError, etag, key_bytes, text, ttl};
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::many::ManyAnswer;
 use crate::api::ops::Op;
+use crate::api::prefix::DeletePrefixAnswer;
 use crate::api::ttl::Ttl;
 use crate::client::kv::Condition;
 use crate::client::{Client, incr};
@@ -147,8 +148,10 @@ Examples:
   steadfast del cart/42
   steadfast del cart/42 cart/43          not atomic
   steadfast del cart/42 --if-etag 7      only if it is still version 7
+  steadfast del --prefix cart/           all keys that begin with cart/; not atomic
 
-Deleting a missing key is reported, but exits with 0.";
+Deleting a missing key is reported, but exits with 0. With --prefix, it prints the number of keys
+deleted, and exits with 7 if it fails partway: the same command then deletes the rest.";
 
 /// Deletes keys.
 #[derive(Clone, Debug, clap::Args)]
@@ -160,11 +163,18 @@ pub struct Del {
     /// Delete only if the key has this version
     #[arg(long, value_name = "ETAG", value_parser = etag)]
     if_etag: Option<String>,
+
+    /// Delete all keys that begin with KEY
+    #[arg(long, conflicts_with = "if_etag")]
+    prefix: bool,
 }
 
 impl Del {
     /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+        if self.prefix {
+            return delete_prefix(client, &self.keys).await;
+        }
         let mut keys = self.keys.into_iter().map(key_bytes).collect::<Result<Vec<_>, _>>()?;
         if 1 < keys.len() {
             if self.if_etag.is_some() {
@@ -181,6 +191,30 @@ impl Del {
         let condition = self.if_etag.map_or(Condition::Always, Condition::EtagIs);
         let deleted = client.delete(&key, &condition).await?;
         Ok(Output::Deleted { key, deleted })
+    }
+}
+
+/// Deletes all keys that begin with the only argument, in as many requests as that takes.
+async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<Output, CommandError> {
+    let [prefix] = arguments else {
+        return Err(usage("--prefix takes one prefix", "quote it if it contains spaces"));
+    };
+    if prefix.is_empty() {
+        let advice =
+            "name a prefix, such as cart/; to delete all keys, use FLUSHALL on the Redis port";
+        return Err(usage("the prefix is empty", advice));
+    }
+    let mut deleted = 0;
+    loop {
+        let answer =
+            client.delete_prefix(prefix.as_bytes()).await.map_err(|error| match deleted {
+                0 => CommandError::Client(error),
+                _ => CommandError::PartlyDeleted { error, deleted },
+            })?;
+        deleted += answer.deleted;
+        if answer.complete {
+            return Ok(Output::Data(Data::PrefixDeleted(DeletePrefixAnswer { deleted, ..answer })));
+        }
     }
 }
 

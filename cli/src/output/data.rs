@@ -16,6 +16,7 @@ use crate::api::key::from_key64;
 use crate::api::list::{ListAnswer, ListItem};
 use crate::api::many::{Item, ItemOutcome, ManyAnswer};
 use crate::api::ops::{DeleteResult, GetResult, OpResult};
+use crate::api::prefix::DeletePrefixAnswer;
 use crate::client::command::Commanded;
 use crate::client::incr::Counted;
 use crate::client::txn::Transacted;
@@ -49,6 +50,8 @@ pub enum Data {
     },
     /// An operation was executed.
     Commanded(Commanded),
+    /// Keys were deleted by prefix.
+    PrefixDeleted(DeletePrefixAnswer),
     /// Keys were exported.
     Exported {
         /// How many.
@@ -88,6 +91,7 @@ impl Data {
             Self::Counted { .. }
             | Self::Transacted(_)
             | Self::Commanded(_)
+            | Self::PrefixDeleted(_)
             | Self::Listed { .. }
             | Self::Exported { .. }
             | Self::Imported(..) => Exit::Done,
@@ -114,6 +118,7 @@ impl Data {
             Self::Counted { .. }
             | Self::Transacted(_)
             | Self::Commanded(_)
+            | Self::PrefixDeleted(_)
             | Self::Listed { .. }
             | Self::Exported { .. } => None,
         }
@@ -160,6 +165,7 @@ impl Data {
                 }
                 writeln!(out)
             }),
+            Self::PrefixDeleted(done) => writeln!(out, "deleted {} keys", done.deleted),
             Self::Exported { file: None, .. } => Ok(()),
             Self::Exported { keys, file: Some(file), staleness_ms } => {
                 let age = as_of(*staleness_ms);
@@ -195,6 +201,7 @@ impl Data {
                 let words = words(&done.result).into_iter().map(Option::unwrap_or_default);
                 words.collect::<Vec<_>>().join(&0)
             }
+            Self::PrefixDeleted(done) => done.deleted.to_string().into_bytes(),
             Self::Exported { file: None, .. } => Vec::new(),
             Self::Exported { keys, .. } => keys.to_string().into_bytes(),
             Self::Imported(done, _) => done.stored.to_string().into_bytes(),
@@ -223,6 +230,7 @@ impl Data {
             Self::Commanded(done) => {
                 json!({ "result": done.result, "facts": json_facts(&done.facts) })
             }
+            Self::PrefixDeleted(done) => json!(done),
             // What was exported is on standard output.
             Self::Exported { file: None, .. } => Value::Null,
             Self::Exported { keys, file: Some(file), staleness_ms } => {

@@ -15,6 +15,7 @@ use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::list::ListAnswer;
 use steadfast_cli::api::many::{BatchRequest, ManyAnswer, MgetRequest};
 use steadfast_cli::api::membership::{JoinRequest, Operation, Operations, Plan};
+use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest};
 use steadfast_cli::api::routing::Routing;
 use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_cli::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
@@ -24,7 +25,7 @@ use steadfast_raft::data::access::Need;
 use super::{Answer, Body, Handled, Handler, Route, namespaces};
 use crate::http::control::{self, cache, membership, users};
 use crate::http::events::{channels, watch};
-use crate::http::{App, bulk, kv, list, many};
+use crate::http::{App, bulk, kv, list, many, prefix};
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
 const REDIRECT: (u16, &str, Answer) =
@@ -391,6 +392,23 @@ pub(in crate::http) const ROUTES: &[Route] = &[
         body: Body::Json(SchemaGenerator::subschema_for::<BatchRequest>),
         answers: MANY,
         problems: &[400, 403, 408, 413, 415, 422, 503],
+    },
+    Route {
+        method: "POST",
+        path: "/v1/delete-prefix",
+        handler: Handler::Call(prefix::delete),
+        label: "delete_prefix",
+        need: Need::Write,
+        name: "delete_prefix",
+        summary: "Deletes the keys that begin with a prefix, not atomically.",
+        parameters: &["timeout"],
+        body: Body::Json(SchemaGenerator::subschema_for::<DeletePrefixRequest>),
+        answers: &[(
+            200,
+            "How many keys were deleted. Repeat the request until it is `complete`.",
+            Answer::Json(SchemaGenerator::subschema_for::<DeletePrefixAnswer>),
+        )],
+        problems: &[400, 403, 408, 413, 415, 503, 504, 507],
     },
     Route {
         method: "GET",

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::command::Command;
 use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published};
-use crate::data::access::{Denied, Need};
+use crate::data::access::{Denied, Need, Permission};
 use crate::data::key::delete::DELPREFIX;
 use crate::data::key::exists::{DBSIZE, RANDOMKEY};
 use crate::data::key::sort;
@@ -38,6 +38,17 @@ pub struct PrefixDeleted {
     pub deleted: u64,
     /// Whether none was left when each shard was last asked. If not, the same request goes on.
     pub complete: bool,
+}
+
+/// Why a deletion by prefix failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PrefixError {
+    /// No step was applied.
+    #[error("{0}")]
+    NotApplied(RequestError),
+    /// A step was applied, or may have been, whatever the error says about the last one (D7).
+    #[error("{0}")]
+    Interrupted(RequestError),
 }
 
 /// Where to wait for a key.
@@ -168,17 +179,27 @@ impl Node {
         &self,
         prefix: &Bytes,
         deadline: Instant,
-    ) -> Result<PrefixDeleted, RequestError> {
-        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
-        let shards = self.asked_shards().map_err(RequestError::NotApplied)?;
+    ) -> Result<PrefixDeleted, PrefixError> {
+        let refuse = |refusal| PrefixError::NotApplied(RequestError::NotApplied(refusal));
+        self.inner.router.knows_operations(deadline).await.map_err(refuse)?;
+        let shards = self.asked_shards().map_err(refuse)?;
         let mut sum = PrefixDeleted { deleted: 0, complete: true };
+        // A step that deletes no key may still revoke miss leases.
+        let mut has_applied = false;
         for shard in shards {
             loop {
                 // Report partial progress rather than a timeout.
                 if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
                     return Ok(PrefixDeleted { complete: false, ..sum });
                 }
-                let (deleted, more) = self.delete_some(shard, prefix, deadline).await?;
+                let (deleted, more) = match self.delete_some(shard, prefix, deadline).await {
+                    Ok(step) => step,
+                    Err(error) if has_applied || matches!(error, RequestError::Unknown(_)) => {
+                        return Err(PrefixError::Interrupted(error));
+                    }
+                    Err(error) => return Err(PrefixError::NotApplied(error)),
+                };
+                has_applied = true;
                 sum.deleted += deleted;
                 if !more {
                     break;
@@ -188,12 +209,29 @@ impl Node {
         Ok(sum)
     }
 
+    /// Checks that the caller may `DEL` every key with `prefix`. The empty prefix is `FLUSHALL`,
+    /// which roles allow separately from `DEL`: the protocol checks that command.
+    pub fn permit_delete_prefix(&self, prefix: &[u8]) -> Result<(), Denied> {
+        if prefix.is_empty() {
+            return self.permit_all_keys(&DELPREFIX);
+        }
+        self.permit(|rights| rights.check(&Permission::DEL, [prefix])).map(drop)
+    }
+
+    /// Checks that the caller has the rights that `operation` needs on all keys.
+    fn permit_all_keys(&self, operation: &data::Operation) -> Result<(), Denied> {
+        let need = if operation.writes() { Need::Write } else { Need::Read };
+        let denied = Denied::Key(operation.name);
+        self.permit(|rights| rights.covers(need, b"").then_some(()).ok_or(denied)).map(drop)
+    }
+
     async fn delete_some(
         &self,
         shard: ShardId,
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<(u64, bool), RequestError> {
+        self.permit_delete_prefix(prefix)?;
         let count = limits::DELETED_PER_ENTRY_MAX.to_string().into();
         let output = self.run_at(shard, &DELPREFIX, vec![prefix.clone(), count], deadline).await?;
         let Output::List(list) = &output else { unreachable!("it answers with a list") };
@@ -209,6 +247,7 @@ impl Node {
     pub async fn count_keys(&self, deadline: Instant) -> Result<u64, RequestError> {
         self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let shards = self.asked_shards().map_err(RequestError::NotApplied)?;
+        self.permit_all_keys(&DBSIZE)?;
         let counts = shards.into_iter().map(|it| self.run_at(it, &DBSIZE, Vec::new(), deadline));
         let counts = try_join_all(counts).await?;
         let count = |output: &Output| {
@@ -222,6 +261,7 @@ impl Node {
     pub async fn any_key(&self, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
         self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let mut shards = self.asked_shards().map_err(RequestError::NotApplied)?;
+        self.permit_all_keys(&RANDOMKEY)?;
         while !shards.is_empty() {
             let number = runtime::random().random::<u64>();
             let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
@@ -234,7 +274,7 @@ impl Node {
         Ok(None)
     }
 
-    /// Runs a keyless operation on one shard. It needs rights on all keys.
+    /// Runs a keyless operation on one shard. It does not check permissions.
     async fn run_at(
         &self,
         shard: ShardId,
@@ -242,10 +282,6 @@ impl Node {
         words: Vec<Bytes>,
         deadline: Instant,
     ) -> Result<Output, RequestError> {
-        let need = if operation.writes() { Need::Write } else { Need::Read };
-        self.permit(
-            |it| if it.covers(need, b"") { Ok(()) } else { Err(Denied::Key(operation.name)) },
-        )?;
         let (operation, _) =
             data::Operation::named(operation.name.as_bytes()).expect("it is listed");
         let command = batch(Vec::new(), vec![Call { operation, words }], None);

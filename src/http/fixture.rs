@@ -1,0 +1,52 @@
+//! Sends requests to a simulated node with users, for tests.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::header::AUTHORIZATION;
+use axum::response::Response;
+use http_body_util::BodyExt;
+use tokio::sync::watch;
+
+use super::auth::LastLogin;
+use super::connection::Caller;
+use super::{App, Capacity, Draining};
+use crate::access::tests::with_users;
+
+/// One connection, on which each request may be of another user, as behind a proxy.
+pub(super) struct Connection {
+    pub(super) app: App,
+    pub(super) caller: Caller,
+}
+
+pub(super) fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) {
+    with_users(shards, async |node, gate| {
+        let (capacity, phase) =
+            (Capacity::new(None, crate::memory::Memory::new(None)), watch::Sender::default());
+        let slot = capacity.enter([127, 0, 0, 1].into(), capacity.place().await);
+        let draining = Draining::new(phase.subscribe(), None);
+        let app = App::new(node, gate, None, draining.clone(), capacity);
+        let (client, last_login) = (Arc::clone(&slot), LastLogin::default());
+        test(&Connection { app, caller: Caller { client, draining, is_plain: true, last_login } })
+            .await;
+    });
+}
+
+impl Connection {
+    pub(super) async fn begin(&self, user: Option<&str>, line: &str, body: &str) -> Response {
+        let (method, target) = line.split_once(' ').unwrap();
+        let media =
+            if target == "/v1/import" { "application/x-ndjson" } else { "application/json" };
+        let mut request =
+            Request::builder().method(method).uri(target).header("content-type", media);
+        if let Some(user) = user {
+            request = request.header(AUTHORIZATION, format!("Bearer {user}"));
+        }
+        Box::pin(self.app.answer(request.body(body.to_owned().into()).unwrap(), &self.caller)).await
+    }
+
+    pub(super) async fn ask(&self, user: &str, line: &str, body: &str) -> String {
+        let response = self.begin(Some(user), line, body).await;
+        String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+    }
+}

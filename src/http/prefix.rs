@@ -1,0 +1,205 @@
+//! `POST /v1/delete-prefix`: deletes the keys that begin with a prefix, in all shards.
+//!
+//! It has its own path and a JSON body, so that no mistyped request for one key deletes many.
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
+use steadfast_cli::api::problem::{Problem, Retry, code};
+use steadfast_raft::limits;
+use steadfast_raft::node::call::{PrefixDeleted, PrefixError};
+use tokio::time::Instant;
+
+use super::connection::Caller;
+use super::problem::{RequestKind, forbidden, refused, request_error, unfinished};
+use super::query::{Name, Query};
+use super::routes::Handled;
+use super::{App, auth, body, control, list, ops, outcome};
+use crate::access::Login;
+
+/// Maximum body size, with room for JSON escapes.
+const BODY_BYTES_MAX: usize = 8 * limits::KEY_BYTES_MAX;
+
+const EXAMPLE: &str = "send {\"prefix\": \"cart/\"} as application/json";
+
+/// Deletes keys by prefix.
+pub(super) fn delete<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
+    Box::pin(serve(app, caller, request))
+}
+
+async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
+    let started = Instant::now();
+    let (head, body) = request.into_parts();
+    auth::check_origin(&head.headers)?;
+    body::check_json(&head.headers, EXAMPLE)?;
+    list::require_forwarding(&head.headers)?;
+    let query = Query::parse(&head.uri, &[Name::Timeout])?;
+    let deadline = started + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
+    body::check_length(&head.headers, BODY_BYTES_MAX)?;
+    let prefix = parse(&body::read(body, BODY_BYTES_MAX, deadline).await?)?;
+    // Checked first, so that a denial is logged only as one: those lines are rate-limited.
+    app.node.permit_delete_prefix(&prefix).map_err(|denied| forbidden(denied.to_string()))?;
+
+    let default = || Login::of_default(&app.node, caller.client.address).into();
+    let login = app.login.clone().unwrap_or_else(default);
+    // The prefix is not logged: it may be a whole key.
+    let mut change = app.gate.audit.change(&login.actor, format!("POST {PATH}"));
+    match app.node.delete_prefix(&prefix, deadline).await {
+        Ok(PrefixDeleted { deleted, complete }) => {
+            change.outcome = "applied";
+            change.detail = Some(format!("deleted {deleted} keys"));
+            Ok(control::json(StatusCode::OK, &DeletePrefixAnswer { deleted, complete }))
+        }
+        Err(error) => {
+            let problem = failure(app, &error);
+            change.outcome = outcome(problem.status);
+            Err(problem)
+        }
+    }
+}
+
+/// Reads the prefix from a body.
+fn parse(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
+    let DeletePrefixRequest { prefix, prefix64 } = body::parse_json(bytes, EXAMPLE)?;
+    let refuse =
+        |detail: String| refused(400, "bad-key", "The prefix cannot be used", detail, EXAMPLE);
+    let prefix = ops::bytes(prefix, prefix64, "prefix").map_err(refuse)?;
+    match prefix.len() {
+        0 => Err(refuse("it is empty; to delete all keys, use FLUSHALL on the Redis port".into())),
+        1..=limits::KEY_BYTES_MAX => Ok(prefix),
+        bytes => Err(refuse(format!(
+            "it has {bytes} bytes; keys have at most {}",
+            limits::KEY_BYTES_MAX
+        ))),
+    }
+}
+
+/// Explains a failed deletion.
+fn failure(app: &App, error: &PrefixError) -> Box<Problem> {
+    match error {
+        PrefixError::NotApplied(error) => {
+            request_error(error, RequestKind::Write, &app.node.status())
+        }
+        PrefixError::Interrupted(error) => {
+            let title = "Some keys may have been deleted";
+            let hint = "the same request deletes the rest, including keys written since";
+            let problem = unfinished(code::OUTCOME_UNKNOWN, title, error.to_string(), hint);
+            Box::new(Problem { retry: Retry::Never, ..*problem })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::access::edit::Edit;
+    use crate::access::tests::edit;
+    use crate::http::fixture::{Connection, with_connection};
+
+    /// More keys than two steps delete.
+    const MANY: usize = 2 * limits::DELETED_PER_ENTRY_MAX + 1;
+
+    async fn post(connection: &Connection, user: &str, query: &str, body: &str) -> Value {
+        let answer = connection.ask(user, &format!("POST {PATH}{query}"), body).await;
+        serde_json::from_str(&answer).unwrap()
+    }
+
+    /// Stores `MANY` keys of one slot under `app:a/`, and these others.
+    async fn fill(connection: &Connection, others: &[&str]) {
+        let pairs = (0..MANY).flat_map(|n| [format!("app:a/{{x}}{n}"), "v".to_owned()]);
+        let mset: Value = std::iter::once("MSET".to_owned()).chain(pairs).collect();
+        let stored = connection.ask("admin", "POST /v1/command", &mset.to_string()).await;
+        assert!(stored.contains("OK"), "{stored}");
+        for key in others {
+            connection.ask("admin", &format!("PUT /v1/kv/{key}"), "v").await;
+        }
+    }
+
+    async fn keys(connection: &Connection) -> Vec<Value> {
+        let page = connection.ask("admin", "GET /v1/kv", "").await;
+        let page: Value = serde_json::from_str(&page).unwrap();
+        page["items"].as_array().unwrap().iter().map(|item| item["key"].clone()).collect()
+    }
+
+    #[test]
+    fn delete_prefix_covers_all_shards_and_spares_neighbours() {
+        with_connection(3, async |connection| {
+            let inside = ["app:a/1", "app:a/2", "app:a/3", "app:a/4", "app:a/%FF"];
+            let outside = ["app:a", "app:a.", "app:a0", "other:app:a/1"];
+            fill(connection, &[&inside[..], &outside].concat()).await;
+            let binary = post(connection, "writer", "", r#"{"prefix64": "YXBwOmEv_w"}"#).await;
+            assert_eq!(binary, json!({ "deleted": 1, "complete": true }));
+            for deleted in [MANY + 4, 0] {
+                let answer = post(connection, "writer", "", r#"{"prefix": "app:a/"}"#).await;
+                assert_eq!(answer, json!({ "deleted": deleted, "complete": true }));
+            }
+            assert_eq!(keys(connection).await, outside);
+        });
+    }
+
+    #[test]
+    fn delete_prefix_resumes_when_time_is_short() {
+        with_connection(1, async |connection| {
+            fill(connection, &[]).await;
+            let step = limits::DELETED_PER_ENTRY_MAX;
+            for (deleted, complete) in [(step, false), (step, false), (1, true)] {
+                let answer = post(connection, "writer", "?timeout=400ms", r#"{"prefix": "app:"}"#);
+                assert_eq!(answer.await, json!({ "deleted": deleted, "complete": complete }));
+            }
+        });
+    }
+
+    #[test]
+    fn delete_prefix_refuses_bad_and_foreign_prefixes() {
+        with_connection(1, async |connection| {
+            fill(connection, &["apple"]).await;
+            let long = json!({ "prefix": "a".repeat(limits::KEY_BYTES_MAX + 1) }).to_string();
+            for (user, body, code, detail) in [
+                ("admin", r#"{"prefix": ""}"#, "bad-key", "FLUSHALL"),
+                ("admin", r#"{"prefix64": ""}"#, "bad-key", "FLUSHALL"),
+                ("admin", "{}", "bad-key", "missing"),
+                ("admin", &long, "bad-key", "1025 bytes"),
+                ("admin", r#"{"prefix": "a", "prefix64": "YQ"}"#, "bad-key", "contradict"),
+                ("admin", r#"{"prefix": "a", "dry_run": true}"#, "bad-json", "dry_run"),
+                ("writer", r#"{"prefix": "app"}"#, "forbidden", "keys"),
+                ("reader", r#"{"prefix": "app:"}"#, "forbidden", "keys"),
+                ("other", r#"{"prefix": "app:"}"#, "forbidden", "keys"),
+            ] {
+                let problem = post(connection, user, "", body).await;
+                assert_eq!([&problem["code"], &problem["outcome"]], [code, "not_applied"]);
+                assert!(problem["detail"].as_str().unwrap().contains(detail), "{problem}");
+            }
+            let local = Request::post(PATH)
+                .header("authorization", "Bearer admin")
+                .header("content-type", "application/json")
+                .header("steadfast-route", "local");
+            let local = local.body(r#"{"prefix": "app:"}"#.into()).unwrap();
+            let refused = Box::pin(connection.app.answer(local, &connection.caller)).await;
+            assert_eq!(refused.status(), 400);
+            assert_eq!(keys(connection).await.len(), MANY + 1);
+        });
+    }
+
+    #[test]
+    fn delete_prefix_is_unknown_if_refused_after_a_step() {
+        with_connection(16, async |connection| {
+            fill(connection, &[]).await;
+            let App { node, gate, .. } = &connection.app;
+            let deleting = post(connection, "writer", "", r#"{"prefix": "app:"}"#);
+            // This needs a few log entries, and the deletion at least one for each shard in turn.
+            let revoking = edit(gate, node, &Edit::DeleteUser("writer"));
+            let (problem, revoked) = join(deleting, revoking).await;
+            revoked.unwrap();
+            assert_eq!([&problem["code"], &problem["outcome"]], ["outcome-unknown", "unknown"]);
+        });
+    }
+}
