@@ -56,13 +56,13 @@ pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 /// Most arguments of a client's call. Entries may have more: 65,535.
 pub const CALL_WORDS_MAX: usize = 1 << 14;
 /// Most bytes of a call's reply. It is written into each entry: replicas of different versions must agree on it.
-pub const ANSWER_BYTES_MAX: usize = STRETCH_BYTES_MAX;
+pub const ANSWER_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
 /// Most collection items that a call visits: the shard does nothing else meanwhile. It is written into each entry,
 /// too.
-pub const LOOKS_MAX: usize = 1 << 20;
+pub const VISITS_MAX: usize = 1 << 20;
 /// Most items that a read's calls visit while blocking others: a millisecond or two. A call that needs more by itself
 /// runs on a view of the state, on a thread of its own.
-pub const QUICK_LOOKS_MAX: usize = 1 << 13;
+pub const QUICK_VISITS_MAX: usize = 1 << 13;
 /// Most bytes of replies that they build from collections there: a fraction of a millisecond.
 pub const QUICK_BYTES_MAX: usize = 1 << 18;
 /// Most such long reads of a node at the same time.
@@ -72,9 +72,9 @@ pub const PAGE_KEYS_MAX: usize = 1_000;
 /// Bytes of keys and values at which a page ends, and the maximum size of its JSON.
 pub const PAGE_BYTES_MAX: usize = 8 << 20;
 /// Most of these bytes that come from one shard: with the last key and value they fit a frame.
-pub const STRETCH_BYTES_MAX: usize = 4 << 20;
+pub const SCAN_PAGE_BYTES_MAX: usize = 4 << 20;
 /// Most keys that a scan of a shard visits, including skipped ones.
-pub const SCAN_LOOKS_MAX: usize = 8_192;
+pub const SCAN_VISITS_MAX: usize = 8_192;
 /// Most items of one request about many keys.
 pub const BATCH_ITEMS_MAX: usize = 1_000;
 /// Most keys of an import that are written at the same time.
@@ -97,7 +97,7 @@ pub const READS_PER_ENTRY_MAX: usize = 4_096;
 /// Shortest time between two entries of a shard that record reads.
 pub const READS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Interval between checks of a node's memory usage.
-pub const ROOM_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Most namespaces of a cluster. Entries name one by a byte.
 pub const NAMESPACES_MAX: usize = 64;
 /// Longest name of a namespace.
@@ -384,9 +384,9 @@ const _: () = assert!(8 * BOOTS_KEPT_MAX + 5 * TEXT_BYTES_MAX < HANDSHAKE_BYTES_
 const _: () = assert!(CHUNK_BYTES < FRAME_BYTES_MAX);
 const _: () = assert!((CONNECTIONS_MAX as u64) < FILES_RESERVED);
 const _: () = assert!(6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 1_024 < IMPORT_LINE_BYTES_MAX);
-const _: () = assert!(2 * STRETCH_BYTES_MAX <= PAGE_BYTES_MAX);
+const _: () = assert!(2 * SCAN_PAGE_BYTES_MAX <= PAGE_BYTES_MAX);
 const _: () = assert!(
-    STRETCH_BYTES_MAX + VALUE_BYTES_MAX + 64 * PAGE_KEYS_MAX + KEY_BYTES_MAX < FRAME_BYTES_MAX
+    SCAN_PAGE_BYTES_MAX + VALUE_BYTES_MAX + 64 * PAGE_KEYS_MAX + KEY_BYTES_MAX < FRAME_BYTES_MAX
 );
 const _: () = assert!(2 * TEXT_BYTES_MAX * NODES_MAX < ENTRY_BYTES_MAX / 2);
 const _: () = assert!(8 * NODES_MAX * (SHARDS_MAX as usize + 1) < ENTRY_BYTES_MAX / 2);

@@ -69,7 +69,7 @@ pub(super) struct Caller {
 /// The client disconnected before its response.
 #[derive(Debug, thiserror::Error)]
 #[error("the client has gone")]
-struct Gone;
+struct Disconnected;
 
 /// A response body being sent.
 struct Answer {
@@ -125,7 +125,7 @@ async fn serve_requests(
         let mut response = tokio::select! {
             biased;
             response = app.answer(request.map(|body| body_return.lend(body)), caller) => response,
-            () = gone(reader) => return Err(Gone),
+            () = gone(reader) => return Err(Disconnected),
         };
         let skipped = match has_body.then(|| body_return.rest()).flatten() {
             Some(rest) => rest.skip(waits).await,

@@ -184,7 +184,7 @@ pub(super) fn found(value: &[u8], revision: Revision, expires_in_ms: Option<u64>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use steadfast_raft::command::increment::Life;
+    use steadfast_raft::command::increment::TtlPolicy;
 
     fn read(json: &str) -> Result<ParsedOp, Box<Problem>> {
         typed(serde_json::from_str(json).expect("the shape is right"), "then[3]")
@@ -222,7 +222,7 @@ mod tests {
             initial: 0,
             min: None,
             max: None,
-            life: Life::Kept,
+            life: TtlPolicy::Kept,
         };
         let condition = Condition::Present;
         assert_eq!(

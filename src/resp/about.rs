@@ -131,7 +131,7 @@ pub(super) fn command(words: &[Bytes]) -> Result<Output, Failure> {
 }
 
 /// Rejects a command from a RESP2 client in subscriber mode.
-pub(super) fn only_listens(port: &Port, words: &[Bytes]) -> Failure {
+pub(super) fn is_subscribe_only(port: &Port, words: &[Bytes]) -> Failure {
     match Command::named(&words[0]) {
         // Missing arguments are reported as an arity error instead.
         Some(command) if command.wants() < words.len() => {

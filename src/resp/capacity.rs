@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
-use super::clients::{Client, Clients, Gone};
+use super::clients::{Client, Clients, Disconnected};
 use super::parser::COMMAND_BYTES_MAX;
 #[cfg(test)]
 use crate::memory::COMMANDS_BYTES_MAX;
@@ -113,7 +113,7 @@ impl Held {
     }
 
     /// Waits for a reservation for a partial command that has grown to `bytes`.
-    pub(super) async fn receive(&mut self, bytes: usize) -> Result<(), Gone> {
+    pub(super) async fn receive(&mut self, bytes: usize) -> Result<(), Disconnected> {
         if bytes <= SMALL_BYTES || self.long_command.is_some() {
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl Held {
     }
 
     /// Releases a command's reservation once it has run.
-    pub(super) fn carried_out(&mut self) {
+    pub(super) fn executed(&mut self) {
         if self.command.take().is_some() {
             self.long_command = None;
             self.note();
@@ -157,7 +157,7 @@ impl Held {
     }
 
     /// Waits until `bytes` in total are reserved for replies.
-    pub(super) async fn wait_to_keep(&mut self, bytes: usize) -> Result<(), Gone> {
+    pub(super) async fn wait_to_keep(&mut self, bytes: usize) -> Result<(), Disconnected> {
         let wanted = answer_units(bytes.min(CLIENTS_ANSWERS_BYTES_MAX));
         if let Some(more) = wanted.checked_sub(self.answers_units()).filter(|more| 0 < *more) {
             let more = self.wait(&self.capacity.answers, more).await?;
@@ -179,7 +179,11 @@ impl Held {
         u32::try_from(held).expect("it was asked for so")
     }
 
-    async fn wait(&self, of: &Arc<Semaphore>, permits: u32) -> Result<OwnedSemaphorePermit, Gone> {
+    async fn wait(
+        &self,
+        of: &Arc<Semaphore>,
+        permits: u32,
+    ) -> Result<OwnedSemaphorePermit, Disconnected> {
         let (permit, cut_off) = (Arc::clone(of).acquire_many_owned(permits), self.client.cut_off());
         tokio::pin!(permit, cut_off);
         let waiting = &self.capacity.waiting;
@@ -188,7 +192,7 @@ impl Held {
             tokio::select! {
                 biased;
                 permit = &mut permit => break Ok(permit.expect("nothing closes these semaphores")),
-                () = &mut cut_off => break Err(Gone),
+                () = &mut cut_off => break Err(Disconnected),
                 () = sleep(HOLD_MIN) => {
                     self.clients.cut_slowest(waiting.load(Relaxed).max(CUT_MIN), HOLD_MIN);
                 }
@@ -318,7 +322,7 @@ mod tests {
             assert_eq!(client.receive(COMMAND_BYTES_MAX).now_or_never(), Some(Ok(())));
         }
         assert_eq!(clients[LONG_COMMANDS_MAX].receive(2 * MIB).now_or_never(), None);
-        clients[0].carried_out();
+        clients[0].executed();
         assert_eq!(clients[LONG_COMMANDS_MAX].receive(2 * MIB).now_or_never(), Some(Ok(())));
         assert_eq!(clients[last].receive(MIB).now_or_never(), Some(Ok(())));
     }

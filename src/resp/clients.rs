@@ -26,7 +26,7 @@ const NOT: u64 = u64::MAX;
 /// The client disconnected, or its connection must close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client has gone")]
-pub(super) struct Gone;
+pub(super) struct Disconnected;
 
 /// A filter that selects clients.
 type IsMeant = Box<dyn Fn(&Client) -> bool>;
@@ -57,7 +57,7 @@ pub(super) struct Client {
     named: Mutex<Named>,
     must_leave: AtomicBool,
     is_cut: AtomicBool,
-    told: Notify,
+    messages_ready: Notify,
 }
 
 /// A client's self-reported details and last command.
@@ -113,7 +113,7 @@ impl Clients {
             named: Mutex::default(),
             must_leave: AtomicBool::new(false),
             is_cut: AtomicBool::new(false),
-            told: Notify::new(),
+            messages_ready: Notify::new(),
         });
         self.connected().insert(client.number, Arc::clone(&client));
         client
@@ -148,7 +148,7 @@ impl Clients {
     pub(super) fn dismiss(&self) {
         for client in self.connected().values() {
             client.must_leave.store(true, Relaxed);
-            client.told.notify_one();
+            client.messages_ready.notify_one();
         }
     }
 
@@ -320,7 +320,7 @@ impl Client {
     /// Closes its connection, even if it is waiting.
     pub(super) fn cut(&self) {
         self.is_cut.store(true, Relaxed);
-        self.told.notify_one();
+        self.messages_ready.notify_one();
     }
 
     fn is_cut(&self) -> bool {
@@ -335,14 +335,14 @@ impl Client {
     /// Waits until its connection must close while idle.
     pub(super) async fn must_leave(&self) {
         while !self.is_cut() && !self.is_dismissed() {
-            self.told.notified().await;
+            self.messages_ready.notified().await;
         }
     }
 
     /// Waits until its connection must close mid-request.
     pub(super) async fn cut_off(&self) {
         while !self.is_cut() {
-            self.told.notified().await;
+            self.messages_ready.notified().await;
         }
     }
 
@@ -360,15 +360,15 @@ impl Client {
     }
 
     /// Waits until it is unblocked, and returns the reply. Fails if its connection must close.
-    pub(super) async fn wait_ended(&self) -> Result<Output, Gone> {
+    pub(super) async fn wait_ended(&self) -> Result<Output, Disconnected> {
         loop {
             if self.is_cut() || self.is_dismissed() {
-                return Err(Gone);
+                return Err(Disconnected);
             }
             if let Wait::Ended(answer) = self.named().wait.clone() {
                 return Ok(answer);
             }
-            self.told.notified().await;
+            self.messages_ready.notified().await;
         }
     }
 
@@ -378,7 +378,7 @@ impl Client {
         let waits = named.wait == Wait::Waits;
         if waits {
             named.wait = Wait::Ended(answer);
-            self.told.notify_one();
+            self.messages_ready.notify_one();
         }
         waits
     }

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::capacity::{Held, SMALL_BYTES};
-use super::clients::{Client, Gone};
+use super::clients::{Client, Disconnected};
 use super::parser::{Parser, ProtocolError, Request};
 use super::port::Port;
 use super::reply::Answers;
@@ -33,7 +33,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Timeout per read while draining input at the end: closing a socket with unread bytes can lose the last reply.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Most such reads.
-const HEARD_OUT_MAX: u32 = 100;
+const DRAIN_READS_MAX: u32 = 100;
 
 thread_local! {
     /// The shared read buffer, so that an idle connection needs none of its own.
@@ -54,7 +54,7 @@ pub(super) struct Wire<S> {
 
 /// Pipelined commands, and the protocol error that follows them, if any.
 #[derive(Debug, Default)]
-struct Heard {
+struct Received {
     requests: Vec<Request>,
     broken: Option<ProtocolError>,
 }
@@ -69,43 +69,51 @@ where
     let mut wire =
         Wire { stream, client: Arc::clone(&client), input, answers, held, is_done: false };
     let mut session = Session::new(Arc::clone(&port), Arc::clone(&client));
-    if converse(&mut wire, &mut session, &port).await.is_err() {
+    if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
     }
 }
 
-async fn converse<S>(wire: &mut Wire<S>, session: &mut Session, port: &Port) -> Result<(), Gone>
+async fn serve_commands<S>(
+    wire: &mut Wire<S>,
+    session: &mut Session,
+    port: &Port,
+) -> Result<(), Disconnected>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let mut parser = Parser::default();
     loop {
-        let Heard { requests, broken } = hear(&mut parser, &mut wire.input, session);
+        let Received { requests, broken } = parse_requests(&mut parser, &mut wire.input, session);
         let was_silent = requests.is_empty();
         if !was_silent {
             port.clients.asks(&wire.client);
-            session.carry_out(requests, wire).await?;
-            wire.held.carried_out();
+            session.execute(requests, wire).await?;
+            wire.held.executed();
         }
         if let Some(error) = broken {
             session.refuse(&format!("ERR {error}"), wire);
             wire.send(0).await?;
-            wire.hear_out().await;
+            wire.drain_input().await;
             return Ok(());
         }
         if session.has_quit() {
             wire.send(0).await?;
             // With TLS this sends close_notify; without that the client would see a broken connection.
-            return timeout(SILENCE_MAX, wire.stream.shutdown()).await.or(Err(Gone))?.or(Err(Gone));
+            return timeout(SILENCE_MAX, wire.stream.shutdown())
+                .await
+                .or(Err(Disconnected))?
+                .or(Err(Disconnected));
         }
         let deadline = session.login_deadline();
         if !wire.answers.is_empty() {
             before(deadline, wire.send(0)).await?;
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
-            let told = session.tell(wire);
+            let messages_ready = session.write_replies(wire);
             wire.held.receive(parser.holds()).await?;
-            before(deadline, wire.read(parser.lacks(), session.told(told))).await?;
+            before(deadline, wire.read(parser.lacks(), session.messages_ready(messages_ready)))
+                .await?;
         }
     }
 }
@@ -113,38 +121,42 @@ where
 /// Runs a step, unless the login deadline passes first.
 async fn before(
     deadline: Option<Instant>,
-    step: impl Future<Output = Result<(), Gone>>,
-) -> Result<(), Gone> {
+    step: impl Future<Output = Result<(), Disconnected>>,
+) -> Result<(), Disconnected> {
     match deadline {
         None => step.await,
-        Some(deadline) if deadline <= Instant::now() => Err(Gone),
-        Some(deadline) => timeout_at(deadline, Box::pin(step)).await.or(Err(Gone))?,
+        Some(deadline) if deadline <= Instant::now() => Err(Disconnected),
+        Some(deadline) => timeout_at(deadline, Box::pin(step)).await.or(Err(Disconnected))?,
     }
 }
 
 /// Parses buffered commands; one at a time before login, since the first may authenticate the client.
-fn hear(parser: &mut Parser, input: &mut BytesMut, session: &Session) -> Heard {
-    let mut heard = Heard::default();
-    let is_stranger = session.is_stranger();
-    let most = if is_stranger { 1 } else { limits::BATCH_CALLS_MAX };
-    while heard.requests.len() < most {
-        match parser.next(input, is_stranger) {
-            Ok(Some(request)) => heard.requests.push(request),
+fn parse_requests(parser: &mut Parser, input: &mut BytesMut, session: &Session) -> Received {
+    let mut received = Received::default();
+    let needs_login = session.needs_login();
+    let most = if needs_login { 1 } else { limits::BATCH_CALLS_MAX };
+    while received.requests.len() < most {
+        match parser.next(input, needs_login) {
+            Ok(Some(request)) => received.requests.push(request),
             Ok(None) => break,
             Err(error) => {
-                heard.broken = Some(error);
+                received.broken = Some(error);
                 break;
             }
         }
     }
-    heard
+    received
 }
 
 impl<S: AsyncRead + Unpin> Wire<S> {
     /// Waits for more input, or for a message to push. Fails at the end of input.
-    async fn read(&mut self, lacking: usize, told: impl Future<Output = ()>) -> Result<(), Gone> {
+    async fn read(
+        &mut self,
+        lacking: usize,
+        messages_ready: impl Future<Output = ()>,
+    ) -> Result<(), Disconnected> {
         if self.is_done {
-            return Err(Gone);
+            return Err(Disconnected);
         }
         let Self { stream, input, client, .. } = self;
         if input.is_empty() {
@@ -160,9 +172,9 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         };
         tokio::select! {
             biased;
-            read = read => if matches!(read, Ok(read) if 0 < read) { Ok(()) } else { Err(Gone) },
-            () = client.must_leave() => Err(Gone),
-            () = told => Ok(()),
+            read = read => if matches!(read, Ok(read) if 0 < read) { Ok(()) } else { Err(Disconnected) },
+            () = client.must_leave() => Err(Disconnected),
+            () = messages_ready => Ok(()),
         }
     }
 }
@@ -170,11 +182,11 @@ impl<S: AsyncRead + Unpin> Wire<S> {
 impl<S: AsyncRead + Unpin> Wire<S> {
     /// Returns when a client that is waiting for a reply disconnects. Input is buffered meanwhile, up to the
     /// small-buffer limit; if a client sends more than that, its disconnect goes unnoticed.
-    pub(super) async fn gone(&mut self) -> Gone {
+    pub(super) async fn gone(&mut self) -> Disconnected {
         let Self { stream, input, .. } = self;
         while input.len() < SMALL_BYTES {
             if !matches!(by_scratch(stream, |read| input.extend_from_slice(read)).await, Ok(1..)) {
-                return Gone;
+                return Disconnected;
             }
         }
         pending().await
@@ -200,13 +212,13 @@ async fn by_scratch(
 impl<S: AsyncWrite + Unpin> Wire<S> {
     /// Sends all replies, keeping `kept` bytes reserved for later ones. Fails if the client stops reading for too long,
     /// or is disconnected.
-    pub(super) async fn send(&mut self, kept: usize) -> Result<(), Gone> {
+    pub(super) async fn send(&mut self, kept: usize) -> Result<(), Disconnected> {
         while !self.answers.is_empty() {
             let sent = timeout(WRITE_TIMEOUT, self.answers.send(&mut self.stream));
             tokio::select! {
                 biased;
-                sent = sent => if !matches!(sent, Ok(Ok(()))) { return Err(Gone) },
-                () = self.client.cut_off() => return Err(Gone),
+                sent = sent => if !matches!(sent, Ok(Ok(()))) { return Err(Disconnected) },
+                () = self.client.cut_off() => return Err(Disconnected),
             }
         }
         self.held.keep(kept);
@@ -217,8 +229,8 @@ impl<S: AsyncWrite + Unpin> Wire<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// Shuts down the write side, and drains input until the client goes quiet.
-    async fn hear_out(&mut self) {
-        let mut left = HEARD_OUT_MAX;
+    async fn drain_input(&mut self) {
+        let mut left = DRAIN_READS_MAX;
         // If it has disconnected, there is nothing to drain.
         if self.stream.shutdown().await.is_err() {
             return;

@@ -21,8 +21,8 @@ const SKIPPED_BYTES_MAX: i64 = 512 << 20;
 /// Most memory for one command's arguments.
 pub(super) const COMMAND_BYTES_MAX: usize = 8 << 20;
 /// Most arguments, and longest argument, before authentication.
-const STRANGERS_WORDS_MAX: i64 = 10;
-const STRANGERS_WORD_BYTES_MAX: i64 = 16 << 10;
+const ANONYMOUS_WORDS_MAX: i64 = 10;
+const ANONYMOUS_WORD_BYTES_MAX: i64 = 16 << 10;
 
 /// A command: its name and arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Parser {
     pub(super) fn next(
         &mut self,
         input: &mut BytesMut,
-        is_stranger: bool,
+        needs_login: bool,
     ) -> Result<Option<Request>, ProtocolError> {
         self.lacks = 0;
         loop {
@@ -82,9 +82,9 @@ impl Parser {
                 return Ok(Some(request));
             }
             let went_on = if 0 < self.left {
-                self.next_word(input, is_stranger)?
+                self.next_word(input, needs_login)?
             } else {
-                self.begin(input, is_stranger)?
+                self.begin(input, needs_login)?
             };
             if !went_on {
                 return Ok(None);
@@ -103,7 +103,7 @@ impl Parser {
     }
 
     /// Reads a command's first line, skipping an empty one.
-    fn begin(&mut self, input: &mut BytesMut, is_stranger: bool) -> Result<bool, ProtocolError> {
+    fn begin(&mut self, input: &mut BytesMut, needs_login: bool) -> Result<bool, ProtocolError> {
         if input.first() != Some(&b'*') {
             let Some(line) = self.take_typed(input)? else { return Ok(false) };
             let unbalanced = ProtocolError::Wrong("unbalanced quotes in request");
@@ -116,7 +116,7 @@ impl Parser {
         let is_possible = |count: &i64| *count <= i64::from(i32::MAX);
         let count = count.filter(is_possible);
         let count = count.ok_or(ProtocolError::Wrong("invalid multibulk length"))?;
-        if is_stranger && STRANGERS_WORDS_MAX < count {
+        if needs_login && ANONYMOUS_WORDS_MAX < count {
             return Err(ProtocolError::Wrong("unauthenticated multibulk length"));
         }
         input.advance(line);
@@ -129,7 +129,7 @@ impl Parser {
     fn next_word(
         &mut self,
         input: &mut BytesMut,
-        is_stranger: bool,
+        needs_login: bool,
     ) -> Result<bool, ProtocolError> {
         let Some((len, line)) = self.length(input, "too big bulk count string")? else {
             return Ok(false);
@@ -139,7 +139,7 @@ impl Parser {
         }
         let len = len.filter(|len| (0..=SKIPPED_BYTES_MAX).contains(len));
         let len = len.ok_or(ProtocolError::Wrong("invalid bulk length"))?;
-        if is_stranger && STRANGERS_WORD_BYTES_MAX < len {
+        if needs_login && ANONYMOUS_WORD_BYTES_MAX < len {
             return Err(ProtocolError::Wrong("unauthenticated bulk length"));
         }
         let len = usize::try_from(len).expect("it is not negative");
@@ -295,12 +295,12 @@ mod tests {
     type Read = (Vec<String>, Option<ProtocolError>);
 
     /// Parses a stream that arrives in these pieces, and checks the parser's memory limit.
-    fn read<'a>(pieces: impl Iterator<Item = &'a [u8]>, is_stranger: bool) -> Read {
+    fn read<'a>(pieces: impl Iterator<Item = &'a [u8]>, needs_login: bool) -> Read {
         let (mut parser, mut input, mut requests) = (Parser::default(), BytesMut::new(), vec![]);
         for piece in pieces {
             input.extend_from_slice(piece);
             loop {
-                match parser.next(&mut input, is_stranger) {
+                match parser.next(&mut input, needs_login) {
                     Ok(Some(Request::Command(words))) => {
                         assert!(!words.is_empty());
                         let words = words.iter().map(|word| word.escape_ascii().to_string());
@@ -437,11 +437,11 @@ mod tests {
                     stream.push(random.random());
                 }
             }
-            let is_stranger = round % 4 == 0;
-            let whole = read([&stream[..]].into_iter(), is_stranger);
+            let needs_login = round % 4 == 0;
+            let whole = read([&stream[..]].into_iter(), needs_login);
             for _ in 0..3 {
                 let pieces = cut(&mut random, &stream);
-                let found = read(pieces.iter().copied(), is_stranger);
+                let found = read(pieces.iter().copied(), needs_login);
                 assert_eq!(found, whole, "{} as {pieces:?}", stream.escape_ascii());
             }
         }

@@ -147,7 +147,7 @@ impl Pipeline {
     }
 
     /// Whether all calls have been executed.
-    pub(super) fn is_carried_out(&self) -> bool {
+    pub(super) fn is_executed(&self) -> bool {
         self.waiting.is_empty()
     }
 
@@ -168,9 +168,9 @@ impl Pipeline {
         let done = if groups.len() == 1 {
             // The common case.
             let group = groups.pop().expect("there is one");
-            vec![group.carry_out(port, sender).await]
+            vec![group.execute(port, sender).await]
         } else {
-            join_all(groups.into_iter().map(|it| it.carry_out(port, sender))).await
+            join_all(groups.into_iter().map(|it| it.execute(port, sender))).await
         };
         held.note();
         let is_partial = |(group, done): &Done| {
@@ -317,7 +317,7 @@ impl Pipeline {
     }
 
     /// Appends the replies of completed commands, in order.
-    pub(super) fn tell(&mut self, to: &mut Answers, protocol: Protocol) {
+    pub(super) fn write_replies(&mut self, to: &mut Answers, protocol: Protocol) {
         // Large values are not copied.
         to.reserve(self.bytes.min(SMALL_BYTES) + 8 * self.replies.len());
         while let Some(reply) = self.replies.front() {
@@ -360,7 +360,7 @@ impl Group {
         self.calls.push(placed.call);
     }
 
-    async fn carry_out(mut self, port: &Port, sender: Sender<'_>) -> Done {
+    async fn execute(mut self, port: &Port, sender: Sender<'_>) -> Done {
         let Sender { client, node, consistency } = sender;
         let writes = self.calls[0].writes();
         let (write, read) = (limits::WRITE_TIMEOUT_DEFAULT, limits::READ_TIMEOUT_DEFAULT);

@@ -27,7 +27,7 @@ use steadfast_raft::types::Slot;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::clients::{Client, Gone};
+use super::clients::{Client, Disconnected};
 use super::connection::Wire;
 use super::port::Port;
 use super::session::Session;
@@ -66,7 +66,7 @@ pub(super) async fn pop<S>(
     wait: Wait,
     session: &mut Session,
     wire: &mut Wire<S>,
-) -> Result<Output, Gone>
+) -> Result<Output, Disconnected>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -82,7 +82,7 @@ where
     let node = session.login.node.clone();
     let mut pop = Pop { port, node, client, call, wait, saw_nothing: false, took: Duration::ZERO };
     let answer = match pop.settle_ends().await {
-        Ok(()) => pop.carry_out(session, wire).await?,
+        Ok(()) => pop.execute(session, wire).await?,
         Err(error) => pop.failure(&error),
     };
     let Pop { port, client, call, took, .. } = pop;
@@ -113,11 +113,11 @@ impl Pop {
         Ok(())
     }
 
-    async fn carry_out<S>(
+    async fn execute<S>(
         &mut self,
         session: &mut Session,
         wire: &mut Wire<S>,
-    ) -> Result<Output, Gone>
+    ) -> Result<Output, Disconnected>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -206,7 +206,7 @@ impl Pop {
         until: Option<Instant>,
         session: &mut Session,
         wire: &mut Wire<S>,
-    ) -> Result<Event, Gone>
+    ) -> Result<Event, Disconnected>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -225,12 +225,12 @@ impl Pop {
                 ended = self.client.wait_ended() => ended.map(|answer| Some(Event::Ended(answer))),
                 key = place.turn() => Ok(Some(Event::Turn(key))),
                 () = &mut time_up => Ok(Some(Event::TimeUp)),
-                () = session.told(false) => Ok(None),
+                () = session.messages_ready(false) => Ok(None),
             };
             if let Some(event) = event? {
                 break event;
             }
-            session.tell(wire);
+            session.write_replies(wire);
             place.step_aside(wire.send(0)).await?;
         };
         Ok(self.client.leave_wait().map_or(event, Event::Ended))

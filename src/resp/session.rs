@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::about::REDIS_VERSION;
 use super::capacity::SMALL_BYTES;
-use super::clients::{Client, Gone, Named};
+use super::clients::{Client, Disconnected, Named};
 use super::connection::Wire;
 use super::connection_commands::ConnectionCommand;
 use super::parser::Request;
@@ -103,7 +103,7 @@ impl Session {
     }
 
     /// Whether the client has yet to log in.
-    pub(super) fn is_stranger(&self) -> bool {
+    pub(super) fn needs_login(&self) -> bool {
         self.login_deadline.is_some()
     }
 
@@ -113,15 +113,15 @@ impl Session {
     }
 
     fn log_out_if_revoked(&mut self) {
-        if !self.is_stranger() && !self.login.is_valid() {
+        if !self.needs_login() && !self.login.is_valid() {
             self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
-            self.spoil();
+            self.abort_transaction();
         }
     }
 
     /// Checks a command against the rights that the client has now.
     fn permit(&self, words: &[Bytes]) -> Result<(), Failure> {
-        if self.is_stranger() {
+        if self.needs_login() {
             return Ok(());
         }
         let is_known = self.login.node.permit(|rights| {
@@ -136,23 +136,23 @@ impl Session {
 
     /// Whether commands run as they arrive: the client is logged in and not queueing a transaction.
     fn is_free(&self) -> bool {
-        !self.is_stranger() && self.queue.is_none()
+        !self.needs_login() && self.queue.is_none()
     }
 
     /// Whether the client is in RESP2 subscriber mode, where it could not tell replies from messages.
-    fn only_listens(&self) -> bool {
+    fn is_subscribe_only(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.are_there()
     }
 
     /// Appends messages for the client. Returns whether there were any.
-    pub(super) fn tell<S>(&mut self, wire: &mut Wire<S>) -> bool {
-        0 < self.subscriptions.tell(&mut wire.answers, self.protocol)
+    pub(super) fn write_replies<S>(&mut self, wire: &mut Wire<S>) -> bool {
+        0 < self.subscriptions.write_replies(&mut wire.answers, self.protocol)
     }
 
     /// Waits for a message to push, unless there `is_already` one.
-    pub(super) async fn told(&self, is_already: bool) {
+    pub(super) async fn messages_ready(&self, is_already: bool) {
         if !is_already {
-            self.subscriptions.told().await;
+            self.subscriptions.messages_ready().await;
         }
     }
 
@@ -167,11 +167,11 @@ impl Session {
     }
 
     /// Executes pipelined commands and replies to each, in order.
-    pub(super) async fn carry_out(
+    pub(super) async fn execute(
         &mut self,
         requests: Vec<Request>,
         wire: &mut Wire<impl AsyncRead + AsyncWrite + Unpin>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         self.log_out_if_revoked();
         let mut pipeline = Pipeline::default();
         for request in requests {
@@ -199,7 +199,7 @@ impl Session {
                     self.finish(&mut pipeline, wire).await?;
                     // Check again: the client controls how long that took.
                     if let Err(why) = self.permit(&words) {
-                        self.spoil();
+                        self.abort_transaction();
                         pipeline.answered(why.into());
                         continue;
                     }
@@ -234,15 +234,15 @@ impl Session {
         &self,
         pipeline: &mut Pipeline,
         wire: &mut Wire<impl AsyncWrite + Unpin>,
-    ) -> Result<(), Gone> {
-        while !pipeline.is_carried_out() {
+    ) -> Result<(), Disconnected> {
+        while !pipeline.is_executed() {
             let sender = Sender {
                 client: &self.client,
                 node: &self.login.node,
                 consistency: self.consistency,
             };
             let round = pipeline.round(&self.port, sender, &mut wire.held).await;
-            pipeline.tell(&mut wire.answers, self.protocol);
+            pipeline.write_replies(&mut wire.answers, self.protocol);
             if SMALL_BYTES < wire.answers.len() || round.is_err() {
                 wire.send(pipeline.bytes()).await?;
             }
@@ -250,12 +250,12 @@ impl Session {
                 wire.held.wait_to_keep(pipeline.bytes() + bytes).await?;
             }
         }
-        pipeline.tell(&mut wire.answers, self.protocol);
+        pipeline.write_replies(&mut wire.answers, self.protocol);
         Ok(())
     }
 
     fn too_large(&mut self) -> Dispatch {
-        self.spoil();
+        self.abort_transaction();
         let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
         let why = format!(
             "ERR the command is too long: a word has at most {bytes} bytes, and all have {in_all}"
@@ -266,10 +266,10 @@ impl Session {
     /// Decides how a command is executed.
     fn sort(&mut self, mut words: Vec<Bytes>) -> Dispatch {
         if let Err(why) = self.permit(&words) {
-            self.spoil();
+            self.abort_transaction();
             return Dispatch::Refused(why);
         }
-        if !self.is_free() || self.only_listens() {
+        if !self.is_free() || self.is_subscribe_only() {
             return Dispatch::Own(words);
         }
         let Some((number, operation)) = Operation::named(&words[0]) else {
@@ -324,12 +324,12 @@ impl Session {
         let own = ConnectionCommand::named(&words[0]);
         self.client.named().command = own.map_or("", |own| own.name);
         let answered = match (name.as_str(), &words[1..]) {
-            ("PING", [] | [_]) if self.only_listens() => {
+            ("PING", [] | [_]) if self.is_subscribe_only() => {
                 let word = words.get(1).cloned().unwrap_or_default();
                 Ok(Output::List(vec![text("pong"), Output::Bytes(word)]))
             }
-            (name, _) if self.only_listens() && !matches!(name, "QUIT" | "RESET") => {
-                Err(about::only_listens(&self.port, words))
+            (name, _) if self.is_subscribe_only() && !matches!(name, "QUIT" | "RESET") => {
+                Err(about::is_subscribe_only(&self.port, words))
             }
             ("AUTH", [password]) => self.authenticate(None, password).await,
             ("AUTH", [user, password]) => self.authenticate(Some(user), password).await,
@@ -351,7 +351,7 @@ impl Session {
                 self.quit = true;
                 Err("ERR this is no HTTP port".into())
             }
-            _ if self.is_stranger() => {
+            _ if self.needs_login() => {
                 let known =
                     own.map(|own| own.name).or_else(|| Some(Operation::named(&words[0])?.1.name));
                 let stranger = Actor::unknown(self.client.address().ip());
@@ -529,7 +529,7 @@ impl Session {
                 }
             };
         }
-        if self.is_stranger() {
+        if self.needs_login() {
             return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time".into());
         }
         self.protocol = protocol;
@@ -640,7 +640,7 @@ impl Session {
     }
 
     /// Marks the transaction as aborted after an unparsable command.
-    fn spoil(&mut self) {
+    fn abort_transaction(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.broken = true;
         }

@@ -17,7 +17,7 @@ use steadfast_raft::node::channels::{Delivery, Interest, Message, Subscriber};
 use tokio::io::AsyncWrite;
 
 use super::capacity::SMALL_BYTES;
-use super::clients::{Client, Gone};
+use super::clients::{Client, Disconnected};
 use super::connection::Wire;
 use super::port::Port;
 use super::reply::{Answers, Protocol, count};
@@ -98,15 +98,15 @@ impl Subscriptions {
         names: &[Bytes],
         protocol: Protocol,
         wire: &mut Wire<impl AsyncWrite + Unpin>,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let Change { name, interest, adds } = change;
         // Messages published earlier precede the reply.
         let mut before = self.subscriber.as_ref().map_or(0, Subscriber::waiting);
         while 0 < before {
-            let told = self.tell(&mut wire.answers, protocol);
+            let messages_ready = self.write_replies(&mut wire.answers, protocol);
             wire.send(0).await?;
             // A dropped subscriber has nothing left.
-            before = if told == 0 { 0 } else { before.saturating_sub(told) };
+            before = if messages_ready == 0 { 0 } else { before.saturating_sub(messages_ready) };
         }
         let mut names = names.to_vec();
         if adds {
@@ -147,7 +147,7 @@ impl Subscriptions {
     }
 
     /// Appends a batch of queued messages and returns their count. Earlier output must have been sent.
-    pub(super) fn tell(&mut self, answers: &mut Answers, protocol: Protocol) -> usize {
+    pub(super) fn write_replies(&mut self, answers: &mut Answers, protocol: Protocol) -> usize {
         let Some(subscriber) = &mut self.subscriber else { return 0 };
         let taken = subscriber.take(SMALL_BYTES);
         let Ok(rights) = self.node.rights() else {
@@ -177,9 +177,9 @@ impl Subscriptions {
     }
 
     /// Waits until there is a message, for ever if there are no subscriptions.
-    pub(super) async fn told(&self) {
+    pub(super) async fn messages_ready(&self) {
         match &self.subscriber {
-            Some(subscriber) => subscriber.told().await,
+            Some(subscriber) => subscriber.messages_ready().await,
             None => std::future::pending().await,
         }
     }

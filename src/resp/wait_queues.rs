@@ -49,7 +49,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a watch checks anyway: its replica may have moved to another node.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Most concurrent checks by notified watches, and as many by the others.
-const LOOKS_MAX: usize = 128;
+const VISITS_MAX: usize = 128;
 
 /// A port's blocked clients.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub(super) struct WaitQueues {
 
 impl Default for WaitQueues {
     fn default() -> Self {
-        let [urgent_looks, routine_looks] = [LOOKS_MAX; 2].map(Semaphore::new);
+        let [urgent_looks, routine_looks] = [VISITS_MAX; 2].map(Semaphore::new);
         Self { all: Mutex::default(), urgent_looks, routine_looks }
     }
 }
@@ -100,7 +100,7 @@ pub(super) struct Place {
     port: Arc<Port>,
     number: u64,
     awaited: Vec<Awaited>,
-    told: Arc<Notify>,
+    messages_ready: Arc<Notify>,
 }
 
 impl WaitQueues {
@@ -125,7 +125,7 @@ impl WaitQueues {
         let mut all = self.all();
         let All { lines, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = lines.get_mut(awaited) else { return };
-        for (number, told) in &line.waiting {
+        for (number, messages_ready) in &line.waiting {
             if items <= line.trying {
                 break;
             }
@@ -135,7 +135,7 @@ impl WaitQueues {
                 if !busy.contains(number) {
                     line.starting.insert(*number);
                 }
-                told.notify_one();
+                messages_ready.notify_one();
                 *turns_given += 1;
             }
         }
@@ -185,7 +185,7 @@ impl Place {
         all.last += 1;
         all.clients += 1;
         all.places += wait.awaited.len();
-        let (number, told) = (all.last, Arc::new(Notify::new()));
+        let (number, messages_ready) = (all.last, Arc::new(Notify::new()));
         let awaited = wait.awaited.clone();
         for awaited in &awaited {
             let line = all.lines.entry(awaited.clone()).or_insert_with(|| {
@@ -197,16 +197,16 @@ impl Place {
             if !line.waiting.is_empty() {
                 line.look.notify_one();
             }
-            line.waiting.insert(number, Arc::clone(&told));
+            line.waiting.insert(number, Arc::clone(&messages_ready));
         }
         drop(all);
-        Ok(Self { port: Arc::clone(port), number, awaited, told })
+        Ok(Self { port: Arc::clone(port), number, awaited, messages_ready })
     }
 
     /// Waits for a turn, and returns the key that has something.
     pub(super) async fn turn(&self) -> Bytes {
         while !self.port.lines.all().turns.contains_key(&self.number) {
-            self.told.notified().await;
+            self.messages_ready.notified().await;
         }
         // Let the runtime poll the socket first, so that a disconnected client pops nothing.
         yield_now().await;
@@ -215,7 +215,7 @@ impl Place {
             if let Some(key) = key {
                 return key;
             }
-            self.told.notified().await;
+            self.messages_ready.notified().await;
         }
     }
 

@@ -46,7 +46,7 @@ pub struct Batch {
     /// replicas must agree (D4).
     pub output_bytes_max: u32,
     /// Most collection items that each call scans.
-    pub looks_max: u32,
+    pub visits_max: u32,
     /// The seed for calls that choose at random.
     pub seed: u64,
     /// The calls. Each has its own reply: one that fails does not undo the others.
@@ -162,7 +162,7 @@ impl Encode for Batch {
         let flag = if self.script_rights.is_some() { HAS_RIGHTS } else { 0 };
         out.len16(self.watched.len() | flag);
         self.watched.iter().for_each(|watched| watched.put(out));
-        (self.output_bytes_max, self.looks_max, self.seed, &self.calls).put(out);
+        (self.output_bytes_max, self.visits_max, self.seed, &self.calls).put(out);
         self.script_rights.iter().for_each(|rights| rights.put(out));
     }
 }
@@ -171,11 +171,11 @@ impl Decode for Batch {
     fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
         let count = usize::from(input.read::<u16>()?);
         let watched = input.items(count & !HAS_RIGHTS)?;
-        let (output_bytes_max, looks_max, seed) = input.read()?;
+        let (output_bytes_max, visits_max, seed) = input.read()?;
         let calls = CALLS.get(input)?;
         let script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
         let script_time = ScriptTime::default();
-        Ok(Self { watched, output_bytes_max, looks_max, seed, calls, script_rights, script_time })
+        Ok(Self { watched, output_bytes_max, visits_max, seed, calls, script_rights, script_time })
     }
 }
 

@@ -18,12 +18,12 @@ pub struct Increment {
     /// The upper bound of the sum.
     pub max: Option<i64>,
     /// The key's TTL.
-    pub life: Life,
+    pub life: TtlPolicy,
 }
 
 /// What an increment does to the deadline of its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Life {
+pub enum TtlPolicy {
     /// Nothing: a key that it creates has no TTL.
     #[default]
     Kept,
@@ -64,7 +64,7 @@ pub enum Uncounted {
     },
 }
 
-impl Life {
+impl TtlPolicy {
     /// Returns its time to live, if it names one.
     pub fn ttl(self) -> Option<TtlMs> {
         match self {

@@ -82,7 +82,7 @@ pub struct Transacted {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepResult {
     /// The key was read.
-    Got(Option<Got>),
+    FoundItem(Option<FoundItem>),
     /// The value was stored.
     Stored {
         /// Whether there was no such key before.
@@ -101,7 +101,7 @@ pub enum StepResult {
 
 /// What a step found under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Got {
+pub struct FoundItem {
     /// The value.
     pub value: Value,
     /// The key's revision.

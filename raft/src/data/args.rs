@@ -114,7 +114,7 @@ impl<'a> Args<'a> {
         while 1 < self.left() {
             keys.push(self.key()?);
         }
-        patience(self.bytes()?)?;
+        wait_timeout(self.bytes()?)?;
         Ok(keys)
     }
 
@@ -246,15 +246,15 @@ pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 pub const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 
 /// Parses a blocking timeout in seconds. 0 means no timeout.
-pub fn patience(text: &[u8]) -> Result<Duration, Failure> {
+pub fn wait_timeout(text: &[u8]) -> Result<Duration, Failure> {
     let seconds = float(text).or(Err("ERR timeout is not a float or out of range"))?;
     if seconds < 0.0 {
         return Err("ERR timeout is negative".into());
     }
-    let patience = Duration::try_from_secs_f64(seconds);
-    let patience = patience.or(Err("ERR timeout is out of range"))?;
+    let wait_timeout = Duration::try_from_secs_f64(seconds);
+    let wait_timeout = wait_timeout.or(Err("ERR timeout is out of range"))?;
     // A tiny timeout must not round to none.
-    Ok(if 0.0 < seconds { patience.max(Duration::from_millis(1)) } else { patience })
+    Ok(if 0.0 < seconds { wait_timeout.max(Duration::from_millis(1)) } else { wait_timeout })
 }
 
 /// Parses an integer in canonical form only: `+7` and `007` are rejected.

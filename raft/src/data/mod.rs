@@ -31,7 +31,7 @@ pub mod access;
 pub mod args;
 pub mod bloom;
 pub mod collection;
-pub mod given;
+pub mod context;
 pub mod hash;
 pub mod key;
 pub mod keyspace;
@@ -56,7 +56,7 @@ pub mod zset;
 mod tests;
 
 use args::{Args, Arity};
-use given::Given;
+use context::CallContext;
 use keyspace::{Changes, Edit, Keyspace, View};
 use script::Stage;
 use stored::Stored;
@@ -481,32 +481,32 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
 
 /// Runs read-only calls until together they exceed one call's reply or item budget, or one exceeds its own item budget.
 /// The first always gets a result; the caller must retry the rest.
-pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut given: Given) -> Looked {
+pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut context: CallContext) -> Looked {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
-    let (mut looked, mut built) = (0, 0);
+    let (mut visited, mut built) = (0, 0);
     for call in calls {
-        let view = keyspace.view(now, given);
+        let view = keyspace.view(now, context);
         let output = read(call, &view);
-        (bytes, looked) = (bytes + output.bytes(), looked + view.looked());
-        let ran_out = ran_out_of_looks(&output);
-        if (given.answer_bytes_max < bytes || ran_out) && !outputs.is_empty() {
+        (bytes, visited) = (bytes + output.bytes(), visited + view.visited());
+        let ran_out = ran_out_of_visits(&output);
+        if (context.answer_bytes_max < bytes || ran_out) && !outputs.is_empty() {
             break;
         }
         // A single value is shared, not built.
         built += if matches!(output, Output::Bytes(_)) { 0 } else { output.bytes() };
         outputs.push(output);
         due = due.max(view.due());
-        if given.looks_max <= looked || given.built_bytes_max <= built || ran_out {
+        if context.visits_max <= visited || context.built_bytes_max <= built || ran_out {
             break;
         }
-        given = given.next(given.answer_bytes_max);
+        context = context.next(context.answer_bytes_max);
     }
     due.map_or(Ok(outputs), Err)
 }
 
 /// Whether a call failed because it exceeded its item budget.
-pub fn ran_out_of_looks(output: &Output) -> bool {
-    matches!(output, Output::Failed(why) if why == given::TOO_MANY_LOOKS)
+pub fn ran_out_of_visits(output: &Output) -> bool {
+    matches!(output, Output::Failed(why) if why == context::TOO_MANY_VISITS)
 }
 
 /// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
@@ -528,23 +528,28 @@ pub fn run(batch: &Batch, keyspace: &mut Keyspace, changes: &mut Changes) -> Opt
     if !batch.is_due(keyspace) {
         return None;
     }
-    let mut given = Given::by(batch);
+    let mut context = CallContext::by(batch);
     let calls = batch.calls.iter().map(|call| {
-        let output = one(call, keyspace, changes, given);
-        given = given.next(given.answer_bytes_max.saturating_sub(output.bytes()));
+        let output = one(call, keyspace, changes, context);
+        context = context.next(context.answer_bytes_max.saturating_sub(output.bytes()));
         output
     });
     Some(calls.collect())
 }
 
 /// Runs one of several calls.
-fn one(call: &Call, keyspace: &mut Keyspace, changes: &mut Changes, given: Given) -> Output {
+fn one(
+    call: &Call,
+    keyspace: &mut Keyspace,
+    changes: &mut Changes,
+    context: CallContext,
+) -> Output {
     if !call.writes() {
-        let output = read(call, &keyspace.view(keyspace.now(), given));
-        return fit(output, given.answer_bytes_max).unwrap_or_else(Output::from);
+        let output = read(call, &keyspace.view(keyspace.now(), context));
+        return fit(output, context.answer_bytes_max).unwrap_or_else(Output::from);
     }
     let checkpoint = keyspace.checkpoint(|| limited_keys(call), changes);
-    let output = write_if_answer_fits(call, keyspace.edit(changes, given), given);
+    let output = write_if_answer_fits(call, keyspace.edit(changes, context), context);
     match keyspace.enforce_limits(checkpoint, changes) {
         Ok(()) => output,
         Err(violation) => Output::Failed(violation.to_redis_error()),
@@ -560,12 +565,12 @@ fn limited_keys(call: &Call) -> Vec<&[u8]> {
     }
 }
 
-fn write_if_answer_fits(call: &Call, mut edit: Edit<'_>, given: Given) -> Output {
-    if limits::VALUE_BYTES_MAX < given.answer_bytes_max {
+fn write_if_answer_fits(call: &Call, mut edit: Edit<'_>, context: CallContext) -> Output {
+    if limits::VALUE_BYTES_MAX < context.answer_bytes_max {
         // A write's reply is at most one value or its budget, so no view is needed for rollback.
         return write(call, &mut edit);
     }
-    let written = edit.all_or_nothing(|edit| fit(write(call, edit), given.answer_bytes_max));
+    let written = edit.all_or_nothing(|edit| fit(write(call, edit), context.answer_bytes_max));
     written.unwrap_or_else(Output::from)
 }
 

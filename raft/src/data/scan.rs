@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::args::{Args, SYNTAX_ERROR};
-use super::given::Looks;
+use super::context::VisitBudget;
 use super::hash::Seen;
 use super::keyspace::View;
 use super::map::{Map, Pair};
@@ -71,12 +71,12 @@ impl<'a> Names<'a> {
     }
 
     /// Returns the live entries, if some stored ones have expired.
-    fn left(self, mut looks: Looks<'_>) -> Result<Option<Vec<Pair<'a>>>, Failure> {
+    fn left(self, mut visits: VisitBudget<'_>) -> Result<Option<Vec<Pair<'a>>>, Failure> {
         let Self::Fields(fields) = self else { return Ok(None) };
         if fields.count() == fields.stored().len() {
             return Ok(None);
         }
-        looks.take(fields.stored().len())?;
+        visits.take(fields.stored().len())?;
         Ok(Some(fields.iter().collect()))
     }
 }
@@ -130,9 +130,9 @@ pub fn random(
         let Some(names) = names else {
             return Ok(if count.is_some() { Output::List(Vec::new()) } else { Output::Nil });
         };
-        let left = names.left(view.looks())?;
+        let left = names.left(view.visits())?;
         let len = left.as_ref().map_or(names.stored().len(), Vec::len);
-        let drawn = view.chance().items(count.unwrap_or(1), len, view.looks())?;
+        let drawn = view.rng().items(count.unwrap_or(1), len, view.visits())?;
         let pairs = drawn.into_iter().filter_map(|at| match &left {
             None => names.stored().at(at),
             Some(left) => left.get(at).copied(),

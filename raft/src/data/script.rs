@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::access::{Denied, Permission};
 use super::args::{Args, NOT_AN_INTEGER, integer};
-use super::given::Given;
+use super::context::CallContext;
 use super::keyspace::{Changes, Keyspace, Undo, View};
 use super::{Failure, Keys, Operation, Run, one, read};
 use crate::command::access::Rights;
@@ -119,7 +119,7 @@ impl Call {
 
 /// Where the keys of a script must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reach {
+pub enum KeyScope {
     /// It declared none, and there are other shards: no key is sure to be here.
     #[default]
     Nowhere,
@@ -134,9 +134,9 @@ pub enum Reach {
 pub struct Stage {
     keyspace: Keyspace,
     /// The inputs of the next recorded call.
-    given: Option<Given>,
+    context: Option<CallContext>,
     /// The inputs of unrecorded calls.
-    aside: Option<Given>,
+    aside: Option<CallContext>,
     written: Vec<Call>,
     /// What undoes the innermost [`Stage::attempt`], while there is one.
     undo: Option<Undo>,
@@ -145,7 +145,7 @@ pub struct Stage {
     bytes: usize,
     /// The accounted size of the largest key that the last script grew.
     grown_key_bytes: u64,
-    reach: Reach,
+    key_scope: KeyScope,
     only_reads: bool,
     is_brief: bool,
     /// What scripts may do. `None`: everything.
@@ -155,14 +155,14 @@ pub struct Stage {
 impl Stage {
     /// Begins with this data, for the calls of `batch`.
     pub fn new(keyspace: Keyspace, batch: &Batch) -> Self {
-        let given = Given::by(batch);
-        let aside = given.next(given.answer_bytes_max);
+        let context = CallContext::by(batch);
+        let aside = context.next(context.answer_bytes_max);
         // The replies to a script's writes are never sent to a client.
-        let given = Given { answer_bytes_max: limits::SCRIPT_ANSWERS_BYTES_MAX, ..given };
-        let (given, aside) = (Some(given), Some(aside));
+        let context = CallContext { answer_bytes_max: limits::SCRIPT_ANSWERS_BYTES_MAX, ..context };
+        let (context, aside) = (Some(context), Some(aside));
         let (rights, is_brief) =
             (batch.script_rights.clone(), batch.script_time == ScriptTime::Brief);
-        Self { keyspace, given, aside, rights, is_brief, ..Self::default() }
+        Self { keyspace, context, aside, rights, is_brief, ..Self::default() }
     }
 
     /// Returns the data as it is now, and the calls that made it so.
@@ -187,7 +187,7 @@ impl Stage {
 
     /// Returns the random seed.
     pub fn seed(&self) -> u64 {
-        self.aside.map_or(0, |given| given.seed)
+        self.aside.map_or(0, |context| context.seed)
     }
 
     /// Whether scripts get only a brief run.
@@ -241,10 +241,10 @@ impl Stage {
         if self.only_reads && operation.writes() {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
         }
-        let is_here = |key| match self.reach {
-            Reach::Nowhere => false,
-            Reach::Slot(slot) => Slot::of_bytes(key) == slot,
-            Reach::Everywhere => true,
+        let is_here = |key| match self.key_scope {
+            KeyScope::Nowhere => false,
+            KeyScope::Slot(slot) => Slot::of_bytes(key) == slot,
+            KeyScope::Everywhere => true,
         };
         if !call.keys().all(is_here) {
             return Err("ERR Script attempted to access a key in another slot than those of its KEYS: give them a common {tag}, and pass one at least".into());
@@ -253,7 +253,7 @@ impl Stage {
             // The script may catch its error, and must then find none of it applied.
             return Ok(self.attempt(|stage| stage.lead(&call)));
         }
-        Ok(self.carry_out(&call))
+        Ok(self.execute(&call))
     }
 
     /// Runs an operation whose writes are logged instead of itself.
@@ -266,7 +266,7 @@ impl Stage {
     /// Runs a nested call, which must not fail.
     pub fn write(&mut self, operation: &Operation, words: Vec<Bytes>) -> Result<Output, Failure> {
         let (operation, _) = Operation::named(operation.name.as_bytes()).expect("it is listed");
-        let output = self.carry_out(&Call { operation, words });
+        let output = self.execute(&Call { operation, words });
         if let Output::Failed(why) = output { Err(Failure(why.into())) } else { Ok(output) }
     }
 
@@ -323,8 +323,8 @@ impl Stage {
     }
 
     /// Runs a call, and records it if it changed anything.
-    pub fn carry_out(&mut self, call: &Call) -> Output {
-        let (Some(given), Some(aside)) = (self.given, self.aside) else {
+    pub fn execute(&mut self, call: &Call) -> Output {
+        let (Some(context), Some(aside)) = (self.context, self.aside) else {
             unreachable!("a stage begins with what calls are given")
         };
         if !call.writes() {
@@ -345,20 +345,21 @@ impl Stage {
         let largest =
             |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_bytes(key)).max().unwrap_or(0);
         let (before, largest_before) = (self.keyspace.applied(), largest(&self.keyspace));
-        let output = one(call, &mut self.keyspace, &mut Changes::default(), given);
+        let output = one(call, &mut self.keyspace, &mut Changes::default(), context);
         if self.keyspace.applied() != before {
             let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
             self.grown_key_bytes = self.grown_key_bytes.max(largest.unwrap_or(0));
             self.bytes = bytes;
             self.written.push(call.clone());
-            self.given = Some(given.next(given.answer_bytes_max.saturating_sub(output.bytes())));
+            self.context =
+                Some(context.next(context.answer_bytes_max.saturating_sub(output.bytes())));
         }
         output
     }
 
     /// Runs steps atomically, rolling back if they fail.
     pub fn attempt(&mut self, steps: impl FnOnce(&mut Self) -> Result<Output, Failure>) -> Output {
-        let (outer, given) = (self.undo.replace(self.keyspace.undo()), self.given);
+        let (outer, context) = (self.undo.replace(self.keyspace.undo()), self.context);
         let (written, published, bytes) = (self.written.len(), self.published.len(), self.bytes);
         let result = steps(self);
         let undo = std::mem::replace(&mut self.undo, outer).expect("the attempt has its own");
@@ -371,7 +372,7 @@ impl Stage {
             }
             Err(why) => {
                 self.keyspace.roll_back(undo);
-                (self.given, self.bytes) = (given, bytes);
+                (self.context, self.bytes) = (context, bytes);
                 self.written.truncate(written);
                 self.published.truncate(published);
                 why.into()
@@ -379,14 +380,14 @@ impl Stage {
         }
     }
 
-    /// Runs a script whose keys must be within `reach`.
+    /// Runs a script whose keys must be within `key_scope`.
     pub fn run(
         &mut self,
         script: &Script<'_>,
-        reach: Reach,
+        key_scope: KeyScope,
         run: &mut Interpreter<'_>,
     ) -> Result<Output, Failure> {
-        (self.reach, self.only_reads, self.grown_key_bytes) = (reach, script.only_reads, 0);
+        (self.key_scope, self.only_reads, self.grown_key_bytes) = (key_scope, script.only_reads, 0);
         let (result, after) = run(script, std::mem::take(self));
         *self = after;
         result

@@ -54,7 +54,7 @@ pub struct Sequence {
 
 /// How to locate an entry.
 #[derive(Clone, Copy, Debug)]
-enum Way<'a> {
+enum Position<'a> {
     /// By index. One past the last means the end.
     To(usize),
     /// By prefix, in a sorted sequence.
@@ -123,12 +123,12 @@ impl Sequence {
         loop {
             match node {
                 Node::Branch(children) => {
-                    let (at, _) = child_at(children, Way::Of(place));
+                    let (at, _) = child_at(children, Position::Of(place));
                     before += children[..at].iter().map(|child| child.len).sum::<usize>();
                     node = &children[at].node;
                 }
                 Node::Leaf(leaf) => {
-                    let at = leaf.place(Way::Of(place));
+                    let at = leaf.place(Position::Of(place));
                     let there = (at < leaf.len()).then(|| leaf.item(at));
                     return (before + at, there.filter(|item| item.bytes().starts_with(place)));
                 }
@@ -147,7 +147,7 @@ impl Sequence {
         loop {
             match node {
                 Node::Branch(children) => {
-                    let (child, Way::To(rest)) = child_at(children, Way::To(at)) else {
+                    let (child, Position::To(rest)) = child_at(children, Position::To(at)) else {
                         unreachable!("a number leads to a number")
                     };
                     path.push(children[child + 1..].iter());
@@ -176,7 +176,7 @@ impl Sequence {
 
     /// Inserts an entry before this index, or at the end.
     pub fn insert(&mut self, at: usize, entry: &[u8]) {
-        self.put(Way::To(at), None, entry);
+        self.put(Position::To(at), None, entry);
     }
 
     /// Appends an entry.
@@ -187,12 +187,12 @@ impl Sequence {
     /// Replaces an entry.
     pub fn replace(&mut self, at: usize, entry: &[u8]) {
         let before = self.get(at).map(Item::len);
-        self.put(Way::To(at), before, entry);
+        self.put(Position::To(at), before, entry);
     }
 
     /// Inserts a new entry into a sorted sequence.
     pub fn add(&mut self, entry: &[u8]) {
-        self.put(Way::Of(entry), None, entry);
+        self.put(Position::Of(entry), None, entry);
     }
 
     /// Inserts an entry into a sorted sequence, replacing the one with the same first `place` bytes, if any. Returns
@@ -200,13 +200,13 @@ impl Sequence {
     pub fn settle(&mut self, entry: &[u8], place: usize) -> bool {
         let place = &entry[..place];
         let before = self.find(place).1.map(Item::len);
-        self.put(Way::Of(place), before, entry);
+        self.put(Position::Of(place), before, entry);
         before.is_none()
     }
 
     /// `before`: the length of the entry that it replaces.
-    fn put(&mut self, way: Way<'_>, before: Option<usize>, entry: &[u8]) {
-        let right = self.root.put(way, before.is_some(), entry);
+    fn put(&mut self, position: Position<'_>, before: Option<usize>, entry: &[u8]) {
+        let right = self.root.put(position, before.is_some(), entry);
         if !right.is_empty() {
             let moved = right.iter().map(|child| child.len).sum::<usize>();
             let len = self.len + usize::from(before.is_none()) - moved;
@@ -242,18 +242,19 @@ impl Sequence {
 
 impl Node {
     /// Inserts or replaces an entry. Returns the nodes split off to the right.
-    fn put(&mut self, way: Way<'_>, replaces: bool, entry: &[u8]) -> Vec<Child> {
+    fn put(&mut self, position: Position<'_>, replaces: bool, entry: &[u8]) -> Vec<Child> {
         let children = match self {
             Self::Leaf(leaf) => {
-                let mut parts = leaf.with(leaf.place(way), replaces, entry).into_iter().flatten();
+                let mut parts =
+                    leaf.with(leaf.place(position), replaces, entry).into_iter().flatten();
                 *leaf = parts.next().expect("there is an entry at least");
                 let mut last = leaf.clone();
-                return parts.map(|part| Child::after(&mut last, part, way)).collect();
+                return parts.map(|part| Child::after(&mut last, part, position)).collect();
             }
             Self::Branch(children) => Arc::make_mut(children),
         };
-        let (at, way) = child_at(children, way);
-        let right = children[at].node.put(way, replaces, entry);
+        let (at, position) = child_at(children, position);
+        let right = children[at].node.put(position, replaces, entry);
         let moved = right.iter().map(|child| child.len).sum::<usize>();
         children[at].len = children[at].len + usize::from(!replaces) - moved;
         // Where entries come in order the lower part stays full.
@@ -277,7 +278,7 @@ impl Node {
             }
             Self::Branch(children) => Arc::make_mut(children),
         };
-        let (first, Way::To(mut from)) = child_at(children, Way::To(range.start)) else {
+        let (first, Position::To(mut from)) = child_at(children, Position::To(range.start)) else {
             unreachable!("a number leads to a number")
         };
         let (mut at, mut left) = (first, range.len());
@@ -338,10 +339,10 @@ impl Node {
 
 impl Child {
     /// Returns the child that follows `last`, and has its leaf be the last.
-    fn after(last: &mut Leaf, leaf: Leaf, way: Way<'_>) -> Self {
-        let from = match way {
-            Way::To(_) => Arc::default(),
-            Way::Of(_) => {
+    fn after(last: &mut Leaf, leaf: Leaf, position: Position<'_>) -> Self {
+        let from = match position {
+            Position::To(_) => Arc::default(),
+            Position::Of(_) => {
                 // The shortest separator of the two, since it stays in memory.
                 let (below, first) = (last.item(last.len() - 1).bytes(), leaf.item(0).bytes());
                 let alike = below.iter().zip(first).take_while(|(a, b)| a == b).count();
@@ -355,20 +356,20 @@ impl Child {
 }
 
 /// Returns the child that holds the target, and the target within it. The first child's `from` is ignored.
-fn child_at<'a>(children: &[Child], way: Way<'a>) -> (usize, Way<'a>) {
-    match way {
-        Way::Of(place) => {
-            (children[1..].partition_point(|child| !is_below(place, &child.from)), way)
+fn child_at<'a>(children: &[Child], position: Position<'a>) -> (usize, Position<'a>) {
+    match position {
+        Position::Of(place) => {
+            (children[1..].partition_point(|child| !is_below(place, &child.from)), position)
         }
-        Way::To(mut at) => {
+        Position::To(mut at) => {
             let last = children.len() - 1;
             for (number, child) in children[..last].iter().enumerate() {
                 if at < child.len {
-                    return (number, Way::To(at));
+                    return (number, Position::To(at));
                 }
                 at -= child.len;
             }
-            (last, Way::To(at))
+            (last, Position::To(at))
         }
     }
 }
@@ -431,10 +432,10 @@ impl Leaf {
     }
 
     /// Returns the index of the target entry, or of the first after it.
-    fn place(&self, way: Way<'_>) -> usize {
-        let place = match way {
-            Way::To(at) => return at,
-            Way::Of(place) => place,
+    fn place(&self, position: Position<'_>) -> usize {
+        let place = match position {
+            Position::To(at) => return at,
+            Position::Of(place) => place,
         };
         let (mut low, mut high) = (0, self.len());
         while low < high {

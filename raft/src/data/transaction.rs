@@ -5,7 +5,7 @@ use super::stored::Stored;
 use super::string::increment::increment;
 use crate::command::CommandResult;
 use crate::command::transaction::{
-    Aborted, Check, Got, Obstacle, Step, StepResult, Test, Transacted, Transaction,
+    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
 };
 
 /// Carries out a transaction.
@@ -58,7 +58,7 @@ fn take(
                 let found_bytes = got.as_ref().map_or(0, |got| got.value.as_bytes().len());
                 let left = room.checked_sub(found_bytes);
                 room = left.ok_or((at, Obstacle::TooMuchFound))?;
-                StepResult::Got(got)
+                StepResult::FoundItem(got)
             }
             Step::Put { key, value, ttl } => {
                 let deadline =
@@ -82,7 +82,7 @@ fn can_fail(step: &Step) -> bool {
     }
 }
 
-fn got(stored: &Stored) -> Result<Got, Obstacle> {
+fn got(stored: &Stored) -> Result<FoundItem, Obstacle> {
     let value = stored.plain().ok_or(Obstacle::NoValue)?.value();
-    Ok(Got { value, revision: stored.revision(), deadline: stored.deadline() })
+    Ok(FoundItem { value, revision: stored.revision(), deadline: stored.deadline() })
 }

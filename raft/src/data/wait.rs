@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Operation;
-use super::args::patience;
+use super::args::wait_timeout;
 use super::stream::read::{Places, patience_ms};
 use crate::command::call::Call;
 
@@ -73,7 +73,7 @@ impl Call {
         }
         let (form, length) = Form::of(operation)?;
         let timeout = if form == Form::Counted { self.words.first() } else { self.words.last() };
-        let longest = patience(timeout?).ok().filter(|longest| !longest.is_zero());
+        let longest = wait_timeout(timeout?).ok().filter(|longest| !longest.is_zero());
         let keys = operation.keys(&self.words);
         let keys = keys.take(if form == Form::Move { 1 } else { usize::MAX });
         let awaited = keys.map(|key| Awaited::new(key, length, &[key])).collect();
@@ -82,7 +82,7 @@ impl Call {
 
     fn wait_for_entries(&self) -> Option<Wait> {
         let (places, words) = (Places::of(&self.words), &self.words);
-        let longest = patience_ms(words.get(places.patience?)?).ok()?;
+        let longest = patience_ms(words.get(places.wait_timeout?)?).ok()?;
         let (keys, ids) = (&words[places.keys.clone()], &words[places.keys.end..]);
         let group = places.group.and_then(|at| words.get(at));
         if group.is_some() && ids.iter().any(|id| id != ">") {

@@ -80,7 +80,7 @@ impl Disk for RealDisk {
             return Ok(());
         }
         let directory = File::open(directory)?;
-        lie_about(directory.sync_all(), || directory.sync_all())
+        retry_if_mutant(directory.sync_all(), || directory.sync_all())
     }
 
     fn space(&self, directory: &Path) -> io::Result<Space> {
@@ -148,7 +148,10 @@ fn physical_block_bytes(device: u64) -> Option<usize> {
 }
 
 /// Returns the result of a sync, except in the mutant that retries a failed one.
-fn lie_about(synced: io::Result<()>, again: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+fn retry_if_mutant(
+    synced: io::Result<()>,
+    again: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
     if synced.is_err() && Mutant::FsyncErrorIgnored.is_on() {
         drop(again());
         return Ok(());
@@ -179,11 +182,11 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        lie_about(self.0.sync_data(), || self.0.sync_data())
+        retry_if_mutant(self.0.sync_data(), || self.0.sync_data())
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        lie_about(self.0.sync_all(), || self.0.sync_all())?;
+        retry_if_mutant(self.0.sync_all(), || self.0.sync_all())?;
         // The caller has a complete file that is not read again soon. A large write is cached in pages of up to 2 MiB,
         // and changing a few bytes in one, as in a log segment, would make the kernel scan all of it. This is only
         // advice.

@@ -21,7 +21,7 @@ use crate::types::{
 
 pub use crate::data::collection::{Collection, Content, Held, Kind};
 pub use crate::shard::lookup::Query;
-pub use crate::shard::scan::{Listed, Scan, Stretch};
+pub use crate::shard::scan::{Listed, Scan, ScanPage};
 pub use crate::transport::peer::Unreachable;
 
 /// What a read asks for.
@@ -596,7 +596,7 @@ pub struct Scanned {
     /// What it promises.
     pub guarantee: Guarantee,
     /// What there is.
-    pub stretch: Stretch,
+    pub stretch: ScanPage,
 }
 
 /// The parameters of a new cluster.

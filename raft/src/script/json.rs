@@ -44,7 +44,7 @@ struct Writer<'a> {
 impl Writer<'_> {
     fn put(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         // A shared table is written once per reference.
-        self.running.go_on(self.out.len())?;
+        self.running.check_limits(self.out.len())?;
         match value {
             Value::Nil => self.out.extend(b"null"),
             value if value.is_null() => self.out.extend(b"null"),
@@ -186,7 +186,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, depth: usize) -> mlua::Result<Value> {
-        self.running.go_on(0)?;
+        self.running.check_limits(0)?;
         match self.token() {
             Some(b'{' | b'[') if depth == DEPTH_MAX => {
                 let why = format!("Found too many nested data structures ({})", depth + 1);

@@ -37,7 +37,7 @@ use sha1::{Digest, Sha1};
 
 use crate::command::call::Output;
 use crate::data::Failure;
-use crate::data::given::Chance;
+use crate::data::context::SeededRng;
 use crate::data::script::{NO_SCRIPT, SLOW, Script, Stage};
 use crate::limits;
 
@@ -80,7 +80,7 @@ pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, S
     INTERPRETER.with_borrow_mut(|kept| {
         let interpreter = kept.get_or_insert_with(|| Interpreter::new().expect("Lua starts"));
         let ran = interpreter.run(script, stage);
-        if interpreter.is_spoilt() {
+        if interpreter.is_bloated() {
             *kept = None;
         }
         ran
@@ -116,13 +116,13 @@ struct Running {
     is_over: Cell<bool>,
     /// Whether replies use RESP3 types.
     is_resp3: Cell<bool>,
-    chance: Cell<Chance>,
+    rng: Cell<SeededRng>,
 }
 
 impl Running {
     /// Begins to run a script on this stage.
     fn begin(&self, stage: Stage) {
-        self.chance.set(Chance::new(stage.seed()));
+        self.rng.set(SeededRng::new(stage.seed()));
         let time =
             if stage.is_brief() { limits::SCRIPT_BRIEF_TIME_MAX } else { limits::SCRIPT_TIME_MAX };
         self.stage.replace(stage);
@@ -132,7 +132,7 @@ impl Running {
     }
 
     /// Aborts the script if its time is up, or if `bytes` allocated outside Lua exceed the limit.
-    fn go_on(&self, bytes: usize) -> mlua::Result<()> {
+    fn check_limits(&self, bytes: usize) -> mlua::Result<()> {
         if limits::SCRIPT_MEMORY_BYTES_MAX < bytes {
             return Err(Error::MemoryError(NO_MEMORY.to_owned()));
         }
@@ -213,7 +213,7 @@ impl Interpreter {
             budget: Cell::new(Budget::new(Duration::ZERO)),
             is_over: Cell::new(false),
             is_resp3: Cell::new(false),
-            chance: Cell::new(Chance::new(0)),
+            rng: Cell::new(SeededRng::new(0)),
         });
         let native = native(&lua, &running)?;
         native.set("cjson", json::library(&lua, &running)?)?;
@@ -225,13 +225,15 @@ impl Interpreter {
         let enter = prelude.call(native)?;
         let watch = Rc::clone(&running);
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS);
-        lua.set_global_hook(triggers, move |_, _| watch.go_on(0).map(|()| VmState::Continue))?;
+        lua.set_global_hook(triggers, move |_, _| {
+            watch.check_limits(0).map(|()| VmState::Continue)
+        })?;
         lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX)?;
         Ok(Self { lua, running, enter, ready: BTreeMap::new() })
     }
 
     /// Whether so much garbage remains that a new interpreter is better.
-    fn is_spoilt(&self) -> bool {
+    fn is_bloated(&self) -> bool {
         limits::SCRIPT_MEMORY_BYTES_MAX / 4 < self.lua.used_memory()
             && (self.lua.gc_collect().is_err()
                 || limits::SCRIPT_MEMORY_BYTES_MAX / 4 < self.lua.used_memory())
@@ -375,7 +377,7 @@ fn native(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     let (drawn, seeded) = (Rc::clone(running), Rc::clone(running));
     native.set("random", lua.create_function(move |lua, bounds| random(lua, &drawn, &bounds))?)?;
     let seed = move |_: &Lua, seed: f64| {
-        seeded.chance.set(Chance::new(seed.to_bits()));
+        seeded.rng.set(SeededRng::new(seed.to_bits()));
         Ok(())
     };
     native.set("randomseed", lua.create_function(seed)?)?;
@@ -388,7 +390,7 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     for (name, raises) in [("call", true), ("pcall", false)] {
         let running = Rc::clone(running);
         let call = move |lua: &Lua, words: MultiValue| {
-            running.go_on(0)?;
+            running.check_limits(0)?;
             match command(&running, &words) {
                 Output::Failed(why) if raises => Err(Error::external(Refused(why))),
                 output => value::to_lua(lua, &output, running.is_resp3.get()),
@@ -398,7 +400,7 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     }
     let watch = Rc::clone(running);
     let sha1hex = move |_: &Lua, words: MultiValue| {
-        watch.go_on(0)?;
+        watch.check_limits(0)?;
         match words.iter().collect::<Vec<_>>()[..] {
             [word] => Ok(sha1(&value::bytes(word).unwrap_or_default())),
             _ => Err(Error::external(Refused("ERR wrong number of arguments".to_owned()))),
@@ -464,9 +466,9 @@ fn log(words: &MultiValue) -> mlua::Result<()> {
 
 /// Does what `math.random` does.
 fn random(lua: &Lua, running: &Running, bounds: &MultiValue) -> mlua::Result<f64> {
-    let mut chance = running.chance.get();
-    let drawn = (chance.draw() >> 11) as f64 / (1_u64 << 53) as f64;
-    running.chance.set(chance);
+    let mut rng = running.rng.get();
+    let drawn = (rng.draw() >> 11) as f64 / (1_u64 << 53) as f64;
+    running.rng.set(rng);
     let bounds: Vec<_> = bounds.iter().map(|it| value::number(it).map(f64::trunc)).collect();
     let (first, last) = match bounds[..] {
         [] => return Ok(drawn),

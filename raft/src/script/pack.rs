@@ -70,7 +70,7 @@ fn put_count(count: u64, marks: &[(u8, u32)], out: &mut Vec<u8>) {
 
 fn put(running: &Running, value: &Value, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
     // A shared table is packed once per reference.
-    running.go_on(out.len())?;
+    running.check_limits(out.len())?;
     let short = |len: usize, mark: u8, below: u8| {
         u8::try_from(len).ok().filter(|len| *len < below).map(|len| mark | len)
     };

@@ -166,7 +166,7 @@ impl<'a> Matcher<'a> {
             return Ok(());
         }
         self.steps = 0;
-        self.running.go_on(0)
+        self.running.check_limits(0)
     }
 
     /// Matches the text from `s` on with the pattern from `p` on.

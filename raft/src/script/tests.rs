@@ -27,7 +27,7 @@ fn eval(text: &str, words: &[&str]) -> Command {
     let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     let calls = vec![Call { operation, words }];
     let batch =
-        Batch { output_bytes_max: 1 << 22, looks_max: 1_000, seed: 7, calls, ..Batch::default() };
+        Batch { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, calls, ..Batch::default() };
     Command::Run(Box::new(batch))
 }
 

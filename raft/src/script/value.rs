@@ -102,7 +102,7 @@ impl Answer<'_> {
         let failed = |error: mlua::Error| format!("ERR {error}");
         let too_deep = "ERR the answer of the script has too many tables in tables";
         let depth = depth.checked_sub(1).ok_or(too_deep)?;
-        self.running.go_on(0).map_err(failed)?;
+        self.running.check_limits(0).map_err(failed)?;
         self.take(Output::List(Vec::new()).bytes())?;
         let field = |name: &str| table.raw_get::<Value>(name).map_err(failed);
         let text = |text: &LuaString| text.to_string_lossy();

@@ -54,7 +54,7 @@ const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Time until a snapshot that failed is tried again.
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often free log space is checked while the log is under pressure.
-const ROOM_LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long openraft may take to adopt a finished snapshot.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -138,7 +138,7 @@ pub async fn keep_room(shard: Shard, mut pressure: watch::Receiver<Pressure>) {
             let floor = shard.log().state().floor;
             shard.inner.network.keep_from(floor.map_or(0, |floor| floor.index + 1));
         }
-        tokio::time::sleep(ROOM_LOOK_INTERVAL).await;
+        tokio::time::sleep(SPACE_POLL_INTERVAL).await;
     }
 }
 

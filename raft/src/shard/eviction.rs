@@ -33,13 +33,13 @@ const ASKED_STANDS: u32 = 3;
 #[derive(Debug)]
 pub struct Evicting {
     replica: Arc<Replica>,
-    told: Mutex<Told>,
+    reports: Mutex<Reports>,
     /// Whether a node recently limited growth: reads then matter even if this node has room.
     is_asked: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct Reports {
     /// The shard's byte budget from each node, and when it was set.
     asked: BTreeMap<NodeId, (u64, Instant)>,
     /// Hashes of the keys read.
@@ -53,7 +53,7 @@ struct Told {
 impl Evicting {
     /// Creates a replica's state.
     pub fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, told: Mutex::default(), is_asked: AtomicBool::new(false) }
+        Self { replica, reports: Mutex::default(), is_asked: AtomicBool::new(false) }
     }
 
     /// Returns the replica.
@@ -66,11 +66,11 @@ impl Evicting {
         let bytes = self.replica.bytes();
         let in_force = self.replica.capacity.in_force();
         let has_quotas = self.replica.read().state.namespaces().any_evicts();
-        let mut told = self.told();
+        let mut reports = self.reports();
         let now = Instant::now();
-        told.asked.retain(|_, (_, at)| now - *at < ASKED_STANDS * limits::ROOM_LOOK_INTERVAL);
-        self.is_asked.store(!told.asked.is_empty(), Ordering::Relaxed);
-        let asked = told.asked.values().map(|(bytes_max, _)| *bytes_max).min();
+        reports.asked.retain(|_, (_, at)| now - *at < ASKED_STANDS * limits::SPACE_POLL_INTERVAL);
+        self.is_asked.store(!reports.asked.is_empty(), Ordering::Relaxed);
+        let asked = reports.asked.values().map(|(bytes_max, _)| *bytes_max).min();
         let allowed =
             in_force.map(|(_, bytes_max)| self.replica.capacity.allowed(bytes_max, bytes));
         let (policy, bytes_max) = match allowed.into_iter().chain(asked).min() {
@@ -78,17 +78,17 @@ impl Evicting {
             None => (Policy::NoEviction, u64::MAX),
         };
         if policy == Policy::NoEviction && !has_quotas {
-            told.namespace_reads.clear();
+            reports.namespace_reads.clear();
             return None;
         }
         let (mut reads, mut namespace_reads) = (Vec::new(), Vec::new());
-        if told.reads_told.is_none_or(|at| limits::READS_INTERVAL_MIN <= now - at) {
-            reads = mem::take(&mut told.reads);
+        if reports.reads_told.is_none_or(|at| limits::READS_INTERVAL_MIN <= now - at) {
+            reads = mem::take(&mut reports.reads);
             reads.truncate(reads_bytes / size_of::<u32>());
             let left_bytes = reads_bytes.saturating_sub(size_of_val(&reads[..]) + size_of::<u16>());
-            namespace_reads = mem::take(&mut told.namespace_reads);
+            namespace_reads = mem::take(&mut reports.namespace_reads);
             namespace_reads.truncate(left_bytes / NAMESPACE_READ_BYTES);
-            told.reads_told = Some(now);
+            reports.reads_told = Some(now);
         }
         let keys_max = limits::EVICTED_PER_ENTRY_MAX;
         Some(Eviction { policy, bytes_max, keys_max, reads, namespace_reads })
@@ -96,7 +96,7 @@ impl Evicting {
 
     /// Notes that a client has found a key of the namespace at `index`.
     pub(super) fn found_in_namespace(&self, index: usize, key: &[u8]) {
-        let reads = &mut self.told().namespace_reads;
+        let reads = &mut self.reports().namespace_reads;
         if reads.len() < limits::READS_PER_ENTRY_MAX {
             reads.push((u8::try_from(index).expect("namespaces are few"), uses::hash(key)));
         }
@@ -107,7 +107,7 @@ impl Evicting {
         if !self.counts_reads() {
             return;
         }
-        let reads = &mut self.told().reads;
+        let reads = &mut self.reports().reads;
         let room = limits::READS_PER_ENTRY_MAX.saturating_sub(reads.len());
         if 0 < room {
             reads.extend(keys().into_iter().take(room).map(uses::hash));
@@ -123,14 +123,16 @@ impl Evicting {
     fn is_due(&self) -> bool {
         let is_over_quota = self.replica.read().state.namespaces().over_quota().next().is_some();
         let bytes = self.replica.bytes();
-        let told = self.told();
+        let reports = self.reports();
         let has_reads =
-            self.counts_reads() && !told.reads.is_empty() || !told.namespace_reads.is_empty();
-        is_over_quota || has_reads || told.asked.values().any(|(bytes_max, _)| *bytes_max < bytes)
+            self.counts_reads() && !reports.reads.is_empty() || !reports.namespace_reads.is_empty();
+        is_over_quota
+            || has_reads
+            || reports.asked.values().any(|(bytes_max, _)| *bytes_max < bytes)
     }
 
-    fn told(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn reports(&self) -> MutexGuard<'_, Reports> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -139,7 +141,7 @@ impl Shard {
     pub fn limit_growth(&self, node: NodeId, growth: i64) {
         let evicting = &self.inner.evicting;
         let bytes_max = self.state_bytes().saturating_add_signed(growth);
-        evicting.told().asked.insert(node, (bytes_max, Instant::now()));
+        evicting.reports().asked.insert(node, (bytes_max, Instant::now()));
         evicting.is_asked.store(true, Ordering::Relaxed);
     }
 

@@ -17,7 +17,7 @@ use crate::command::transaction::{Check, Test};
 use crate::command::{Command, Condition};
 use crate::data;
 use crate::data::collection::Held;
-use crate::data::given::Given;
+use crate::data::context::CallContext;
 use crate::mutant::Mutant;
 use crate::runtime;
 use crate::state::{State, Stored};
@@ -251,14 +251,14 @@ impl Shard {
             Query::Get(key) => return get(&self.content().state, key, stamp),
             Query::Run(calls) => calls,
         };
-        let given = Given::outside(runtime::random().random());
+        let context = CallContext::outside(runtime::random().random());
         let looked = {
             let state = &self.content().state;
-            run(state, calls, stamp(state), given.quick())
+            run(state, calls, stamp(state), context.quick())
         };
         let Ok(Ok(Lookup { found: Found::Outputs(outputs), .. })) = &looked else { return looked };
-        if outputs.first().is_some_and(data::ran_out_of_looks) {
-            return Box::pin(self.run_long(calls[0].clone(), stamp, given, deadline)).await;
+        if outputs.first().is_some_and(data::ran_out_of_visits) {
+            return Box::pin(self.run_long(calls[0].clone(), stamp, context, deadline)).await;
         }
         looked
     }
@@ -268,7 +268,7 @@ impl Shard {
         &self,
         call: Call,
         stamp: impl Fn(&State) -> Option<LogTime>,
-        given: Given,
+        context: CallContext,
         deadline: Instant,
     ) -> Looked {
         let permit = Arc::clone(&self.inner.long_reads).acquire_owned();
@@ -280,7 +280,7 @@ impl Shard {
         let running = self.inner.replica.thread().run(move || {
             // Held here because the work continues if the client disconnects.
             let _permit = permit;
-            Ok::<_, io::Error>(run(&view, &[call], stamp, given))
+            Ok::<_, io::Error>(run(&view, &[call], stamp, context))
         });
         running.await.expect("a panic in a read is one of its request")
     }
@@ -350,9 +350,9 @@ fn lookup(state: &State, found: Found) -> Lookup {
     Lookup { found, applied: state.applied(), log_time: state.now(), epoch: state.epoch() }
 }
 
-fn run(state: &State, calls: &[Call], stamp: Option<LogTime>, given: Given) -> Looked {
+fn run(state: &State, calls: &[Call], stamp: Option<LogTime>, context: CallContext) -> Looked {
     let now = stamp.ok_or(ReadFailure::NotLeader)?.max(state.now());
-    let outputs = state.read(calls, now, given);
+    let outputs = state.read(calls, now, context);
     let outputs = outputs.map_err(|error| ReadFailure::NotOwner(error.epoch))?;
     Ok(outputs.map(|outputs| lookup(state, Found::Outputs(outputs))))
 }

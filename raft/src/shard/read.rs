@@ -89,7 +89,7 @@ impl Shard {
     ///
     /// Other replicas may have served newer data: see [`super::read_index`].
     pub(super) async fn confirm_state(&self) -> Confirmed {
-        let shown = self.inner.network.told_committed();
+        let shown = self.inner.network.announced_commit();
         if !self.confirms_itself() {
             self.inner.reads.confirm().await?;
         }

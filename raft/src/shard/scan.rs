@@ -32,7 +32,7 @@ pub struct Scan {
 
 /// One page of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stretch {
+pub struct ScanPage {
     /// The keys, ascending.
     pub keys: Vec<Listed>,
     /// The last key that this page covers. `None`: there are no more.
@@ -62,7 +62,7 @@ pub struct Listed {
 
 impl Shard {
     /// Lists keys, linearizably.
-    pub async fn scan(&self, scan: &Scan, deadline: Instant) -> Result<Stretch, ReadFailure> {
+    pub async fn scan(&self, scan: &Scan, deadline: Instant) -> Result<ScanPage, ReadFailure> {
         self.confirm(deadline).await?;
         loop {
             let view = self.content().state.clone();
@@ -89,7 +89,7 @@ impl Shard {
         scan: &Scan,
         max: Option<Duration>,
         deadline: Instant,
-    ) -> Result<(Stretch, Duration), ReadFailure> {
+    ) -> Result<(ScanPage, Duration), ReadFailure> {
         let look = || {
             let view = self.content().state.clone();
             if view.epoch() == Epoch(0) {
@@ -110,7 +110,7 @@ impl Shard {
 
 /// Scans a view as of `stamp`. The error is the deadline of a key that is present but expired by then:
 /// the state's time must advance first.
-fn walk(state: &State, scan: &Scan, stamp: LogTime) -> Result<Stretch, LogTime> {
+fn walk(state: &State, scan: &Scan, stamp: LogTime) -> Result<ScanPage, LogTime> {
     let from = scan.from.as_ref().max(scan.prefix.as_ref());
     let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
     let mut room = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
@@ -118,7 +118,7 @@ fn walk(state: &State, scan: &Scan, stamp: LogTime) -> Result<Stretch, LogTime> 
     let walked = state.scan(from).take_while(|(key, _)| key.starts_with(&scan.prefix));
     for (looked, (key, stored)) in walked.enumerate() {
         // There is one more at least.
-        if looked == limits::SCAN_LOOKS_MAX || keys.len() == keys_max || room == 0 {
+        if looked == limits::SCAN_VISITS_MAX || keys.len() == keys_max || room == 0 {
             return due.map_or(Ok(stretch(state, keys, upto)), Err);
         }
         upto = Some(key);
@@ -152,8 +152,8 @@ fn listed(stored: &Stored, with_values: bool, stamp: LogTime) -> Listed {
     }
 }
 
-fn stretch(state: &State, keys: Vec<Listed>, upto: Option<&[u8]>) -> Stretch {
-    Stretch {
+fn stretch(state: &State, keys: Vec<Listed>, upto: Option<&[u8]>) -> ScanPage {
+    ScanPage {
         keys,
         upto: upto.map(Bytes::copy_from_slice),
         applied: state.applied(),
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_scan_looks_at_so_many_keys_at_most() {
-        let names: Vec<String> = (0..=limits::SCAN_LOOKS_MAX).map(|i| format!("{i:06}")).collect();
+        let names: Vec<String> = (0..=limits::SCAN_VISITS_MAX).map(|i| format!("{i:06}")).collect();
         let names: Vec<_> = names.iter().map(|name| (name.as_str(), Some(1))).collect();
         let mut state = state(&names);
         state.apply(&Entry {
@@ -241,7 +241,7 @@ mod tests {
             eviction: None,
             commands: vec![],
         });
-        let last = format!("{:06}", limits::SCAN_LOOKS_MAX - 1);
+        let last = format!("{:06}", limits::SCAN_VISITS_MAX - 1);
         assert_eq!(walked(&state, &scan("", "", 9, 99), 101), Ok((String::new(), Some(last))));
     }
 }

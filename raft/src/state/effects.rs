@@ -17,7 +17,7 @@ use crate::command::call::{Batch, Call, Output, ScriptTime};
 use crate::command::eviction::EVICTION_BYTES;
 use crate::command::{Command, CommandResult, Entry, Reply, codec};
 use crate::data::keyspace::Changes;
-use crate::data::script::{Interpreter, Reach, SLOW, Stage};
+use crate::data::script::{Interpreter, KeyScope, SLOW, Stage};
 use crate::data::{Failure, fit};
 use crate::limits;
 use crate::types::{Revision, Slot};
@@ -85,7 +85,7 @@ impl State {
                 answer = Some(ScriptReply { result, applied: self.applied() });
             } else if 0 < scripts {
                 // Later commands see its effects.
-                self.carry_out(&command, &mut changes);
+                self.execute(&command, &mut changes);
             }
             bytes += codec::command_bytes(instead.as_ref().unwrap_or(&command));
             if limits::ENTRY_BYTES_MAX < bytes && !done.is_empty() {
@@ -111,10 +111,10 @@ impl State {
         let instead = |calls| {
             let output_bytes_max =
                 u32::try_from(limits::SCRIPT_ANSWERS_BYTES_MAX).expect("some MiB");
-            let Batch { looks_max, seed, .. } = *batch;
+            let Batch { visits_max, seed, .. } = *batch;
             Command::Run(Box::new(Batch {
                 output_bytes_max,
-                looks_max,
+                visits_max,
                 seed,
                 calls,
                 ..Batch::default()
@@ -161,18 +161,20 @@ impl State {
             return Err(Failure(why.clone().into()));
         }
         let call = &batch.calls[at];
-        let Some(script) = call.script() else { return Ok(stage.carry_out(call)) };
-        let reply = stage.run(&script, self.reach(call), run)?;
+        let Some(script) = call.script() else { return Ok(stage.execute(call)) };
+        let reply = stage.run(&script, self.key_scope(call), run)?;
         Ok(stage.publishing(reply))
     }
 
     /// Returns where the keys of a script must be.
-    fn reach(&self, call: &Call) -> Reach {
+    fn key_scope(&self, call: &Call) -> KeyScope {
         let all = [0, Slot::COUNT - 1].map(Slot::new);
         match (&self.slots[..], call.keys().next()) {
-            ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => Reach::Everywhere,
-            (_, Some(key)) => Reach::Slot(Slot::of_bytes(key)),
-            (_, None) => Reach::Nowhere,
+            ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => {
+                KeyScope::Everywhere
+            }
+            (_, Some(key)) => KeyScope::Slot(Slot::of_bytes(key)),
+            (_, None) => KeyScope::Nowhere,
         }
     }
 }

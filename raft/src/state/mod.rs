@@ -29,7 +29,7 @@ use crate::command::call::Call;
 use crate::command::eviction::Policy;
 use crate::command::meta::MetaCommand;
 use crate::command::{Command, CommandResult, Entry, Reply, codec};
-use crate::data::given::Given;
+use crate::data::context::CallContext;
 use crate::data::keyspace::namespaces::ShardNamespaces;
 use crate::data::keyspace::uses::hash;
 use crate::data::keyspace::{Changes, KEY_OVERHEAD_BYTES, Keyspace, counted_bytes};
@@ -97,7 +97,7 @@ impl State {
         self.keyspace.pass(entry.stamp, entry.expired_max, &mut changes);
         let before = self.applied();
         let commands = entry.commands.iter();
-        let replies = commands.map(|command| self.carry_out(command, &mut changes)).collect();
+        let replies = commands.map(|command| self.execute(command, &mut changes)).collect();
         if let Some(eviction) = &entry.eviction {
             self.keyspace.make_room(eviction, before, &mut changes);
         }
@@ -111,11 +111,16 @@ impl State {
     }
 
     /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
-    pub fn read(&self, calls: &[Call], now: LogTime, given: Given) -> Result<Looked, NotOwner> {
+    pub fn read(
+        &self,
+        calls: &[Call],
+        now: LogTime,
+        context: CallContext,
+    ) -> Result<Looked, NotOwner> {
         if !self.owns_keys(calls.iter().flat_map(Call::keys)) {
             return Err(NotOwner { epoch: self.epoch });
         }
-        Ok(data::look(calls, &self.keyspace, now, given))
+        Ok(data::look(calls, &self.keyspace, now, context))
     }
 
     /// Returns the stored keys from `from` upwards, except those that another shard owns. A skipped key yields `None`,
@@ -132,12 +137,12 @@ impl State {
     pub fn weigh(
         &self,
         from: &[u8],
-        looks: usize,
+        visits: usize,
         mut see: impl FnMut(&Stored, u64, u8),
     ) -> Option<Vec<u8>> {
         let uses = self.keyspace.uses();
         for (looked, stored) in self.keyspace.iter_from(from).enumerate() {
-            if looked == looks {
+            if looked == visits {
                 return Some(stored.key().to_vec());
             }
             if stored.exists_at(self.now()) {
@@ -219,7 +224,7 @@ impl State {
             | Command::Run(_) => {}
         }
         let (mut after, mut changes) = (self.clone(), Changes::default());
-        after.carry_out(command, &mut changes);
+        after.execute(command, &mut changes);
         let largest = |state: &Self| {
             let keys = changes.keys.iter().map(|key| state.keyspace.key_bytes(key.as_bytes()));
             keys.max().unwrap_or(0)
@@ -284,7 +289,7 @@ impl State {
         self.next_deadline().is_some_and(|deadline| deadline <= self.now())
     }
 
-    fn carry_out(&mut self, command: &Command, changes: &mut Changes) -> Reply {
+    fn execute(&mut self, command: &Command, changes: &mut Changes) -> Reply {
         let is_here = match command {
             Command::Own { .. } | Command::Meta(_) => true,
             Command::Run(batch) => self.owns_keys(batch.keys()),
@@ -310,7 +315,7 @@ impl State {
         if let Command::Run(batch) = command {
             return CommandResult::Outputs(data::run(batch, &mut self.keyspace, changes));
         }
-        let mut edit = self.keyspace.edit(changes, Given::outside(0));
+        let mut edit = self.keyspace.edit(changes, CallContext::outside(0));
         match command {
             Command::Put { key, value, ttl, condition } => {
                 put::put(edit.by("SET"), key, value, *ttl, *condition)

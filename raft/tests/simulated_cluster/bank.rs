@@ -17,7 +17,7 @@ use bytes::Bytes;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_raft::command::call::{Batch, Call, Output};
-use steadfast_raft::command::increment::{Increment, Life};
+use steadfast_raft::command::increment::{Increment, TtlPolicy};
 use steadfast_raft::command::transaction::{Step, StepResult, Transaction};
 use steadfast_raft::command::{Command, Condition};
 use steadfast_raft::data::Operation;
@@ -134,7 +134,7 @@ impl Teller {
         let words = vec![text.into(), "1".into(), Bytes::copy_from_slice(key("count").as_bytes())];
         Command::Run(Box::new(Batch {
             output_bytes_max: 1 << 10,
-            looks_max: 1 << 10,
+            visits_max: 1 << 10,
             seed: self.random.random(),
             calls: vec![Call { operation, words }],
             ..Batch::default()
@@ -168,7 +168,7 @@ fn key(name: &str) -> Key {
 }
 
 fn add(name: &str, by: i64) -> Increment {
-    Increment { key: key(name), by, initial: 0, min: None, max: None, life: Life::Kept }
+    Increment { key: key(name), by, initial: 0, min: None, max: None, life: TtlPolicy::Kept }
 }
 
 fn done(result: &WriteResult, applied: u64) -> Outcome {
@@ -184,14 +184,14 @@ fn done(result: &WriteResult, applied: u64) -> Outcome {
     };
     let counted = transacted.results.iter().filter_map(|result| match result {
         StepResult::Counted(counted) => Some(counted.value),
-        StepResult::Got(_) | StepResult::Stored { .. } | StepResult::Deleted { .. } => None,
+        StepResult::FoundItem(_) | StepResult::Stored { .. } | StepResult::Deleted { .. } => None,
     });
     // Alone, or between the two accounts.
     let counted: Vec<i64> = counted.collect();
     let count = counted[counted.len() / 2];
     let accounts = transacted.results.iter().filter_map(|result| match result {
-        StepResult::Got(None) => Some(0),
-        StepResult::Got(Some(got)) => {
+        StepResult::FoundItem(None) => Some(0),
+        StepResult::FoundItem(Some(got)) => {
             let text = String::from_utf8_lossy(got.value.as_bytes()).into_owned();
             Some(text.parse().expect("an account holds a number"))
         }

@@ -260,7 +260,7 @@ mod tests {
     }
 
     /// n2's own status.
-    fn told() -> NodeFacts {
+    fn messages_ready() -> NodeFacts {
         let leader = leader();
         let follower = ReplicaFacts { role: Role::Follower, leads: false, ..leader.clone() };
         NodeFacts {
@@ -301,7 +301,7 @@ mod tests {
             nodes: vec![heard, never],
             shards: Vec::new(),
         };
-        let told = told();
+        let told = messages_ready();
         let untold = NodeFacts {
             node: NodeId(3),
             zone: String::new(),

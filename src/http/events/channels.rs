@@ -206,7 +206,7 @@ impl Source for Subscription {
                 () = self.dropped.notified() => {
                     return Err("the client read too slowly and lost messages; subscribe again".into());
                 }
-                () = self.subscriber.told() => {}
+                () = self.subscriber.messages_ready() => {}
                 () = sleep(limits::SUBSCRIBER_PING_INTERVAL) => {
                     return Ok(self.notice(ChannelEventKind::Ping, None));
                 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, Uri};
 use steadfast_cli::api::incr::{IncrRequest, PATH};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::increment::{Increment, Life, Uncounted};
+use steadfast_raft::command::increment::{Increment, TtlPolicy, Uncounted};
 use steadfast_raft::command::transaction::{Aborted, Obstacle, Step};
 use steadfast_raft::command::{Command, Condition};
 use steadfast_raft::limits;
@@ -76,9 +76,9 @@ pub(in crate::http) fn increment(key: Key, asked: &IncrRequest) -> Result<Increm
         return Err(refused(400, "bad-bounds", "No sum is allowed", detail, "swap min and max"));
     }
     let life = match (ttl.as_deref().map(request::ttl).transpose()?, renew_ttl) {
-        (None, false) => Life::Kept,
-        (Some(ttl), false) => Life::OfCreated(ttl),
-        (Some(ttl), true) => Life::Renewed(ttl),
+        (None, false) => TtlPolicy::Kept,
+        (Some(ttl), false) => TtlPolicy::OfCreated(ttl),
+        (Some(ttl), true) => TtlPolicy::Renewed(ttl),
         (None, true) => {
             let detail = "renew_ttl says that ttl counts anew, but there is no ttl";
             let hint = "{\"ttl\": \"60s\", \"renew_ttl\": true}";
@@ -160,7 +160,7 @@ mod tests {
 
     fn hits() -> Increment {
         let key = Key::try_from(Bytes::from_static(b"hits")).expect("a short key");
-        Increment { key, by: 1, initial: 0, min: None, max: None, life: Life::Kept }
+        Increment { key, by: 1, initial: 0, min: None, max: None, life: TtlPolicy::Kept }
     }
 
     #[track_caller]
@@ -186,14 +186,14 @@ mod tests {
         let full = Increment { by: -5, initial: 10, min: Some(0), max: Some(i64::MAX), ..hits() };
         assert_eq!(
             command(r#"{"by":-5,"initial":10,"min":0,"max":9223372036854775807,"ttl":"60s"}"#),
-            Ok(Increment { life: Life::OfCreated(ttl), ..full.clone() })
+            Ok(Increment { life: TtlPolicy::OfCreated(ttl), ..full.clone() })
         );
         assert_eq!(
             command(
                 r#"{"by":"-5","initial":"10","min":"0","max":"9223372036854775807","ttl":"1m",
                 "renew_ttl":true}"#
             ),
-            Ok(Increment { life: Life::Renewed(ttl), ..full })
+            Ok(Increment { life: TtlPolicy::Renewed(ttl), ..full })
         );
     }
 

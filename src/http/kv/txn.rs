@@ -158,8 +158,8 @@ pub(super) fn answer(transacted: &Transacted, facts: &Facts) -> TxnAnswer {
     let left_ms =
         |deadline: Option<LogTime>| Some(deadline?.0.saturating_sub(facts.log_time.0).max(1));
     let results = transacted.results.iter().map(|result| match result {
-        StepResult::Got(None) => OpResult::Get(GetResult::default()),
-        StepResult::Got(Some(got)) => {
+        StepResult::FoundItem(None) => OpResult::Get(GetResult::default()),
+        StepResult::FoundItem(Some(got)) => {
             let left_ms = left_ms(got.deadline);
             OpResult::Get(ops::found(got.value.as_bytes(), got.revision, left_ms))
         }
@@ -186,7 +186,7 @@ pub(super) fn answer(transacted: &Transacted, facts: &Facts) -> TxnAnswer {
 mod tests {
     use super::*;
     use steadfast_raft::command::increment::Counted;
-    use steadfast_raft::command::transaction::Got;
+    use steadfast_raft::command::transaction::FoundItem;
     use steadfast_raft::types::{NodeId, ShardId, Value};
 
     use bytes::Bytes;
@@ -272,8 +272,8 @@ mod tests {
             succeeded: true,
             changed: true,
             results: vec![
-                StepResult::Got(None),
-                StepResult::Got(Some(Got { value, revision: Revision(3), deadline })),
+                StepResult::FoundItem(None),
+                StepResult::FoundItem(Some(FoundItem { value, revision: Revision(3), deadline })),
                 StepResult::Stored { created: true, deadline: None },
                 StepResult::Deleted { existed: false },
                 StepResult::Counted(Counted { value: i64::MAX, created: false, deadline }),

@@ -17,11 +17,11 @@ use bytes::{Bytes, BytesMut};
 
 use super::call::OUTPUTS;
 use super::eviction::Eviction;
-use super::increment::{Counted, Increment, Life, Uncounted};
+use super::increment::{Counted, Increment, TtlPolicy, Uncounted};
 use super::membership::{Decision, MembershipChange, Request};
 use super::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use super::transaction::{
-    Aborted, Check, Got, Obstacle, Step, StepResult, Test, Transacted, Transaction,
+    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
 };
 use super::{Command, CommandResult, Condition, Entry, Reply};
 use crate::codec::{
@@ -138,7 +138,7 @@ layout!(enum CommandResult, "result" {
 // Counters.
 
 layout!(struct Increment { key, by, initial, min, max, life });
-layout!(enum Life, "life" { 0 => Kept, 1 => OfCreated(ttl), 2 => Renewed(ttl) });
+layout!(enum TtlPolicy, "life" { 0 => Kept, 1 => OfCreated(ttl), 2 => Renewed(ttl) });
 layout!(struct Counted { value, created, deadline });
 layout!(enum Uncounted, "reason" {
     1 => NotANumber,
@@ -198,12 +198,12 @@ layout!(enum Step, "step" {
 
 layout!(struct Transacted { succeeded, changed, results: steps(0) });
 layout!(enum StepResult, "step result" {
-    1 => Got(got),
+    1 => FoundItem(got),
     2 => Stored { created, deadline },
     3 => Deleted { existed },
     4 => Counted(counted),
 });
-layout!(struct Got { value, revision, deadline });
+layout!(struct FoundItem { value, revision, deadline });
 layout!(struct Aborted { succeeded, step, why });
 layout!(enum Obstacle, "obstacle" { 1 => Uncounted(reason), 2 => TooMuchFound, 3 => NoValue });
 

@@ -22,7 +22,7 @@ use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Failure;
-use super::given::Chance;
+use super::context::SeededRng;
 use super::sequence::{Item, Sequence};
 
 pub mod add;
@@ -126,14 +126,14 @@ impl Layer {
     }
 
     /// Returns the address of an item's block, and the generator of its bits there.
-    fn locate(self, item: &[u8]) -> ([u8; ADDRESS_BYTES], Chance) {
-        let mut hash = Chance::new(xxh3_64_with_seed(item, self.number.into()));
+    fn locate(self, item: &[u8]) -> ([u8; ADDRESS_BYTES], SeededRng) {
+        let mut hash = SeededRng::new(xxh3_64_with_seed(item, self.number.into()));
         let index = hash.below(self.blocks().0) as u64;
         ((u64::from(self.number) << INDEX_BITS | index).to_be_bytes(), hash)
     }
 
     /// Returns the offset and the mask of each bit of an item, in a record of `len` bytes.
-    fn bits(self, mut hash: Chance, len: usize) -> impl Iterator<Item = (usize, u8)> {
+    fn bits(self, mut hash: SeededRng, len: usize) -> impl Iterator<Item = (usize, u8)> {
         let bits = (0..self.hashes).map(move |_| hash.below((len - ADDRESS_BYTES) * 8));
         bits.map(|bit| (ADDRESS_BYTES + bit / 8, 1 << (bit % 8)))
     }

@@ -75,14 +75,14 @@ fn parts_miss_no_item_while_a_filter_grows() {
 #[test]
 fn damaged_filters_are_used_or_refused() {
     let whole = filled(Header { capacity: 2, ..Header::DEFAULT }, 5);
-    let (mut chance, mut used) = (Chance::new(1), 0);
+    let (mut rng, mut used) = (SeededRng::new(1), 0);
     for _ in 0..3_000 {
         let mut records: Vec<_> = whole.0.iter().map(|it| it.bytes().to_vec()).collect();
-        let (record, at) = (chance.below(records.len()), chance.below(27));
-        match chance.below(8) {
+        let (record, at) = (rng.below(records.len()), rng.below(27));
+        match rng.below(8) {
             0 => records[record].truncate(at),
             1 => drop(records.remove(record)),
-            how => records[record][at] = [0, 0xff, chance.draw().to_le_bytes()[0]][how % 3],
+            how => records[record][at] = [0, 0xff, rng.draw().to_le_bytes()[0]][how % 3],
         }
         let mut filter = Bloom::default();
         if records.iter().all(|record| filter.load(record)) {

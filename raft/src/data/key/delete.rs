@@ -24,9 +24,9 @@ pub const DELPREFIX: Operation = Operation {
     keys: Keys::NONE,
     run: Run::Write(|args| {
         let prefix = args.bytes()?.clone();
-        let count = usize::try_from(args.integer()?).unwrap_or(0).clamp(1, limits::SCAN_LOOKS_MAX);
+        let count = usize::try_from(args.integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
         Ok(Box::new(move |edit| {
-            let (keys, more) = edit.keys(&prefix, count, limits::SCAN_LOOKS_MAX);
+            let (keys, more) = edit.keys(&prefix, count, limits::SCAN_VISITS_MAX);
             let deleted = keys.iter().filter(|key| edit.remove(key)).count();
             let deleted = i64::try_from(deleted).expect("a bounded count");
             Ok(Output::List(vec![Output::Integer(deleted), Output::Integer(more.into())]))

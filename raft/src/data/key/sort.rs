@@ -182,7 +182,7 @@ impl Sort {
             _ => (by.filter(|_| !any_order), any_order, self.alpha),
         };
         let patterns = usize::from(by.is_some()) + self.get.len();
-        view.looks().take(collection.len().saturating_mul(1 + patterns))?;
+        view.visits().take(collection.len().saturating_mul(1 + patterns))?;
         let mut items: Vec<Bytes> = match collection {
             Collection::List(list) => list.iter().map(|item| item.to_bytes()).collect(),
             Collection::Set(set) => set.iter().map(|it| it.name.to_bytes()).collect(),

@@ -24,7 +24,7 @@ use super::event::Effect;
 use super::uses::{Uses, hash};
 use super::{Changes, Keyspace, counted_bytes};
 use crate::command::eviction::{Eviction, Order, Policy, Scope};
-use crate::data::given::Chance;
+use crate::data::context::SeededRng;
 use crate::data::stored::Stored;
 use crate::types::Revision;
 
@@ -33,7 +33,7 @@ const PLACES: usize = 8;
 /// Keys sampled from each position.
 const KEYS_EACH: usize = 8;
 /// Most keys scanned from each position to find those with a deadline.
-const LOOKS_EACH: usize = 64;
+const VISITS_EACH: usize = 64;
 /// Most keys evicted per sample.
 const GOING_MAX: usize = 8;
 /// One key in this many is spared as recently written.
@@ -212,13 +212,13 @@ impl Keyspace {
     }
 
     fn evict_drawn(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) -> u64 {
-        let mut chance = Chance::new(self.applied.0 ^ self.now.0.rotate_left(32));
+        let mut rng = SeededRng::new(self.applied.0 ^ self.now.0.rotate_left(32));
         let (mut evicted, mut in_vain) = (0, 0);
         while self.is_over(goal)
             && evicted < u64::from(goal.keys_max)
             && in_vain < DRAWS_IN_VAIN_MAX
         {
-            let drawn = self.draw(goal, before, &mut chance);
+            let drawn = self.draw(goal, before, &mut rng);
             in_vain = if drawn.is_empty() { in_vain + 1 } else { 0 };
             for stored in drawn {
                 if !self.is_over(goal) || evicted == u64::from(goal.keys_max) {
@@ -232,12 +232,12 @@ impl Keyspace {
     }
 
     /// Returns a sample of the keys that existed `before`, best victims first.
-    fn draw(&self, goal: &Goal, before: Revision, chance: &mut Chance) -> Vec<Stored> {
-        let (seed, is_narrowed) = (chance.draw(), self.is_narrowed(goal));
+    fn draw(&self, goal: &Goal, before: Revision, rng: &mut SeededRng) -> Vec<Stored> {
+        let (seed, is_narrowed) = (rng.draw(), self.is_narrowed(goal));
         let sample = if is_narrowed {
-            self.sample_candidates(goal, chance)
+            self.sample_candidates(goal, rng)
         } else {
-            self.sample(goal.policy, chance)
+            self.sample(goal.policy, rng)
         };
         let older = sample.into_iter().filter(|stored| stored.revision() <= before);
         let mut drawn: Vec<_> =
@@ -255,14 +255,14 @@ impl Keyspace {
     }
 
     /// Returns a sample of all keys that `policy` may evict.
-    fn sample(&self, policy: Policy, chance: &mut Chance) -> Vec<&Stored> {
+    fn sample(&self, policy: Policy, rng: &mut SeededRng) -> Vec<&Stored> {
         let keys = if policy.takes_all() { self.stored.len() } else { self.deadlines.len() };
         if keys == 0 {
             return Vec::new();
         }
         let mut sample = Vec::with_capacity(PLACES * KEYS_EACH);
         for _ in 0..PLACES {
-            let place = chance.below(keys);
+            let place = rng.below(keys);
             if policy.takes_all() {
                 sample.extend(self.stored.iter_behind(place).take(KEYS_EACH));
             } else {
@@ -275,7 +275,7 @@ impl Keyspace {
     }
 
     /// Returns a sample of the keys that namespaces leave to choose from.
-    fn sample_candidates(&self, goal: &Goal, chance: &mut Chance) -> Vec<&Stored> {
+    fn sample_candidates(&self, goal: &Goal, rng: &mut SeededRng) -> Vec<&Stored> {
         let segments = self.namespaces.candidates(goal.policy, goal.namespace);
         let keys: usize = segments.iter().map(|it| it.usage.keys).sum();
         if keys == 0 {
@@ -283,11 +283,11 @@ impl Keyspace {
         }
         let mut sample = Vec::with_capacity(PLACES * KEYS_EACH);
         for _ in 0..PLACES {
-            let mut place = chance.below(keys);
+            let mut place = rng.below(keys);
             for segment in &segments {
                 if place < segment.usage.keys {
                     let next = self.stored.iter_from_nth(segment.scope, segment.start + place);
-                    let in_scope = next.take(LOOKS_EACH).filter(|it| it.is_in(segment.scope));
+                    let in_scope = next.take(VISITS_EACH).filter(|it| it.is_in(segment.scope));
                     sample.extend(in_scope.take(KEYS_EACH.min(segment.usage.keys - place)));
                     break;
                 }
@@ -313,7 +313,7 @@ impl Keyspace {
             }
             Some(Order::Lru | Order::S3Fifo) => (false, uses.of(hash).into(), revision),
             Some(Order::Ttl) => (false, stored.deadline().map_or(u64::MAX, |it| it.0), 0),
-            Some(Order::Random) | None => (false, Chance::new(seed ^ u64::from(hash)).draw(), 0),
+            Some(Order::Random) | None => (false, SeededRng::new(seed ^ u64::from(hash)).draw(), 0),
         }
     }
 

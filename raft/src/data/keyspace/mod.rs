@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::collection::{Collection, Content};
-use super::given::{Chance, Given, Looks, Room};
+use super::context::{CallContext, ReplyBudget, SeededRng, VisitBudget};
 use super::hash::Hash;
 use super::stored::{Collected, Collects, Plain, Stored, Typed};
 use super::tree::{ByDeadline, ByKey, Iter, Order, Tree};
@@ -248,9 +248,9 @@ impl Keyspace {
             let revision = stored.revision();
             let ended =
                 self.update(&key, revision, |hash: &mut Hash| Ok(hash.take_ended(now, count_max)));
-            let (count, fate) = ended.expect("only hashes have fields");
+            let (count, outcome) = ended.expect("only hashes have fields");
             count_max -= count;
-            let effect = if matches!(fate, Fate::Empty) {
+            let effect = if matches!(outcome, Outcome::Empty) {
                 self.remove(key.as_bytes());
                 changes.expired += 1;
                 Effect::Expired
@@ -263,18 +263,18 @@ impl Keyspace {
     }
 
     /// Begins a mutation. Each key that it changes is added to `changes`.
-    pub fn edit<'a>(&'a mut self, changes: &'a mut Changes, given: Given) -> Edit<'a> {
-        Edit { keyspace: self, changes, changed: false, given, operation: "" }
+    pub fn edit<'a>(&'a mut self, changes: &'a mut Changes, context: CallContext) -> Edit<'a> {
+        Edit { keyspace: self, changes, changed: false, context, operation: "" }
     }
 
     /// Returns what a read sees at `now`, the leader's time, which may be ahead of the log's.
-    pub fn view(&self, now: LogTime, given: Given) -> View<'_> {
+    pub fn view(&self, now: LogTime, context: CallContext) -> View<'_> {
         View {
             keyspace: self,
             now: now.max(self.now),
             due: Cell::new(None),
-            looked: Cell::new(0),
-            given,
+            visited: Cell::new(0),
+            context,
         }
     }
 
@@ -330,7 +330,7 @@ impl Keyspace {
         key: &Key,
         revision: Revision,
         update: impl FnOnce(&mut T) -> Result<R, Failure>,
-    ) -> Result<(R, Fate), Failure> {
+    ) -> Result<(R, Outcome), Failure> {
         let Some(Stored::Collected(collected)) = self.stored.get_mut(key.as_bytes()) else {
             return Err(WRONG_TYPE.into());
         };
@@ -338,7 +338,7 @@ impl Keyspace {
         let (before, end_before) = (collection.counted_bytes(), collection.first_end());
         let answer = update(T::of_mut(collection).ok_or(WRONG_TYPE)?)?;
         if !collection.take_changed() {
-            return Ok((answer, Fate::Same));
+            return Ok((answer, Outcome::Same));
         }
         *last = revision;
         let after = collection.counted_bytes();
@@ -346,7 +346,7 @@ impl Keyspace {
         if deadline.is_some() {
             self.expiring_bytes = self.expiring_bytes + after - before;
         }
-        let fate = if collection.is_empty() { Fate::Empty } else { Fate::Changed };
+        let outcome = if collection.is_empty() { Outcome::Empty } else { Outcome::Changed };
         let end = collection.first_end();
         let [before, after] =
             [before, after].map(|bytes| Usage::of_size(bytes, deadline.is_some()));
@@ -361,7 +361,7 @@ impl Keyspace {
                 self.field_ends.insert(next);
             }
         }
-        Ok((answer, fate))
+        Ok((answer, outcome))
     }
 
     /// Drops a removed value from the index and the totals.
@@ -400,7 +400,7 @@ pub fn counted_bytes(stored: &Stored) -> u64 {
 
 /// The outcome of an update for its collection.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum Outcome {
     Same,
     Changed,
     Empty,
@@ -412,7 +412,7 @@ pub struct Edit<'a> {
     keyspace: &'a mut Keyspace,
     changes: &'a mut Changes,
     changed: bool,
-    given: Given,
+    context: CallContext,
     operation: &'static str,
 }
 
@@ -435,7 +435,7 @@ impl Edit<'_> {
 
     /// Returns what a read would see now.
     pub fn view(&self) -> View<'_> {
-        self.keyspace.view(self.now(), self.given)
+        self.keyspace.view(self.now(), self.context)
     }
 
     /// Returns what is stored under `key`, if the key exists.
@@ -486,27 +486,27 @@ impl Edit<'_> {
     }
 
     /// Returns the deterministic random generator.
-    pub fn chance(&self) -> Chance {
-        Chance::new(self.given.seed)
+    pub fn rng(&self) -> SeededRng {
+        SeededRng::new(self.context.seed)
     }
 
     /// Returns its budget of collection items to scan.
-    pub fn looks(&self) -> Looks<'static> {
-        Looks { left: self.given.looks_max, taken: None }
+    pub fn visits(&self) -> VisitBudget<'static> {
+        VisitBudget { left: self.context.visits_max, taken: None }
     }
 
     /// Returns the size budget of its reply.
-    pub fn room(&self) -> Room {
-        self.given.room()
+    pub fn room(&self) -> ReplyBudget {
+        self.context.room()
     }
 
-    /// Returns up to `count_max` existing or leased keys with `prefix`, ascending, scanning at most `looks_max` stored
+    /// Returns up to `count_max` existing or leased keys with `prefix`, ascending, scanning at most `visits_max` stored
     /// keys, and whether there may be more.
-    pub fn keys(&self, prefix: &[u8], count_max: usize, looks_max: usize) -> (Vec<Key>, bool) {
+    pub fn keys(&self, prefix: &[u8], count_max: usize, visits_max: usize) -> (Vec<Key>, bool) {
         let mut keys = Vec::new();
         let stored = self.keyspace.iter_from(prefix);
-        for (looks, stored) in stored.take_while(|it| it.key().starts_with(prefix)).enumerate() {
-            if keys.len() == count_max || looks == looks_max {
+        for (visits, stored) in stored.take_while(|it| it.key().starts_with(prefix)).enumerate() {
+            if keys.len() == count_max || visits == visits_max {
                 return (keys, true);
             }
             if stored.lasts_at(self.now()) {
@@ -553,14 +553,14 @@ impl Edit<'_> {
             return Ok(answer);
         }
         let revision = self.revision();
-        let (answer, fate) = self.keyspace.update(key, revision, update)?;
-        match fate {
-            Fate::Same => {}
-            Fate::Changed => {
+        let (answer, outcome) = self.keyspace.update(key, revision, update)?;
+        match outcome {
+            Outcome::Same => {}
+            Outcome::Changed => {
                 self.note(key);
                 self.record(key, Effect::UPDATED);
             }
-            Fate::Empty => {
+            Outcome::Empty => {
                 self.note(key);
                 self.keyspace.remove(key.as_bytes());
                 self.record(key, Effect::Emptied);
@@ -648,8 +648,8 @@ pub struct View<'a> {
     keyspace: &'a Keyspace,
     now: LogTime,
     due: Cell<Option<LogTime>>,
-    looked: Cell<usize>,
-    given: Given,
+    visited: Cell<usize>,
+    context: CallContext,
 }
 
 impl View<'_> {
@@ -688,23 +688,23 @@ impl View<'_> {
     }
 
     /// Returns the deterministic random generator.
-    pub fn chance(&self) -> Chance {
-        Chance::new(self.given.seed)
+    pub fn rng(&self) -> SeededRng {
+        SeededRng::new(self.context.seed)
     }
 
     /// Returns its budget of collection items to scan.
-    pub fn looks(&self) -> Looks<'_> {
-        Looks { left: self.given.looks_max, taken: Some(&self.looked) }
+    pub fn visits(&self) -> VisitBudget<'_> {
+        VisitBudget { left: self.context.visits_max, taken: Some(&self.visited) }
     }
 
     /// Returns how many items it has scanned.
-    pub fn looked(&self) -> usize {
-        self.looked.get()
+    pub fn visited(&self) -> usize {
+        self.visited.get()
     }
 
     /// Returns the size budget of its reply.
-    pub fn room(&self) -> Room {
-        self.given.room()
+    pub fn room(&self) -> ReplyBudget {
+        self.context.room()
     }
 
     /// Returns an existing key chosen by `number`. `None`: there is none, or none in the scanned range.

@@ -42,11 +42,11 @@ pub const LINSERT: Operation = Operation {
         };
         let (pivot, item) = (args.value()?, args.value()?);
         Ok(Box::new(move |edit| {
-            let mut looks = edit.looks();
+            let mut visits = edit.visits();
             let Some(list) = edit.find::<List>(&key)? else { return Ok(Output::Integer(0)) };
             let mut found = None;
             for (at, other) in list.iter().enumerate() {
-                looks.take(1)?;
+                visits.take(1)?;
                 if other.bytes() == pivot.as_bytes() {
                     found = Some(at + behind);
                     break;
@@ -70,7 +70,7 @@ pub const LREM: Operation = Operation {
     run: Run::Write(|args| {
         let (key, count, item) = (args.key()?, args.integer()?, args.value()?);
         Ok(Box::new(move |edit| {
-            let mut looks = edit.looks();
+            let mut visits = edit.visits();
             let Some(list) = edit.find::<List>(&key)? else { return Ok(Output::Integer(0)) };
             let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
             let mut found = Vec::new();
@@ -78,7 +78,7 @@ pub const LREM: Operation = Operation {
                 if found.len() as u64 == most {
                     break;
                 }
-                looks.take(1)?;
+                visits.take(1)?;
                 if other.bytes() == item.as_bytes() {
                     found.push(at);
                 }

@@ -85,11 +85,11 @@ pub const LPOS: Operation = Operation {
         let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
         let all = |max: usize| if max == 0 { usize::MAX } else { max };
         Ok(Box::new(move |view| {
-            let (mut looks, mut skipped, mut found) = (view.looks(), skipped, Vec::new());
+            let (mut visits, mut skipped, mut found) = (view.visits(), skipped, Vec::new());
             let list = view.find::<List>(&key)?;
             let items = list.into_iter().flat_map(|list| list.from(rank < 0));
             for (at, item) in items.take(all(looked_max)) {
-                looks.take(1)?;
+                visits.take(1)?;
                 if item.bytes() != wanted.as_bytes() {
                     continue;
                 }

@@ -2,7 +2,7 @@
 
 use super::{End, List};
 use crate::command::call::Output;
-use crate::data::args::{Args, SYNTAX_ERROR, integer, patience};
+use crate::data::args::{Args, SYNTAX_ERROR, integer, wait_timeout};
 use crate::data::key::expire::set_deadline;
 use crate::data::keyspace::Edit;
 use crate::data::stored::Stored;
@@ -63,7 +63,7 @@ pub const BLMPOP: Operation = Operation {
     run: Run::Write(|args| {
         let timeout = args.bytes()?;
         let pop = pop_several(args)?;
-        patience(timeout)?;
+        wait_timeout(timeout)?;
         Ok(pop)
     }),
 };
@@ -85,7 +85,7 @@ pub const BLMOVE: Operation = Operation {
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_between(args)?;
-        patience(args.bytes()?)?;
+        wait_timeout(args.bytes()?)?;
         Ok(moves)
     }),
 };
@@ -107,7 +107,7 @@ pub const BRPOPLPUSH: Operation = Operation {
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_to_front(args)?;
-        patience(args.bytes()?)?;
+        wait_timeout(args.bytes()?)?;
         Ok(moves)
     }),
 };

@@ -70,12 +70,12 @@ pub const SPOP: Operation = Operation {
     run: Run::Write(|args| {
         let (key, count) = (args.key()?, args.count()?);
         Ok(Box::new(move |edit| {
-            let (mut chance, looks, mut room) = (edit.chance(), edit.looks(), edit.room());
+            let (mut rng, visits, mut room) = (edit.rng(), edit.visits(), edit.room());
             let Some(set) = edit.find::<Set>(&key)? else {
                 return Ok(if count.is_some() { Output::Set(Vec::new()) } else { Output::Nil });
             };
             let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-            let drawn = chance.items(wanted, set.len(), looks)?;
+            let drawn = rng.items(wanted, set.len(), visits)?;
             let members = drawn.iter().filter_map(|at| set.at(*at)).map(|Pair { name, .. }| {
                 room.take(Output::Bytes(name.to_bytes()), "take fewer at once")
             });

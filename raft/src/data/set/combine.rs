@@ -4,7 +4,7 @@ use super::Set;
 use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::collection::Content;
-use crate::data::given::{Looks, Room};
+use crate::data::context::{ReplyBudget, VisitBudget};
 use crate::data::map::Pair;
 use crate::data::sequence::Item;
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
@@ -74,7 +74,7 @@ pub const SINTERCARD: Operation = Operation {
         let (keys, limit) = keys_and_limit(args)?;
         Ok(Box::new(move |view| {
             let sets = sets(&keys, |key| view.find(key))?;
-            Ok(Output::count(common(&sets, view.looks())?.len().min(limit)))
+            Ok(Output::count(common(&sets, view.visits())?.len().min(limit)))
         }))
     }),
 };
@@ -89,24 +89,24 @@ pub fn keys_and_limit(args: &mut Args<'_>) -> Result<(Vec<Key>, usize), Failure>
         if option != "LIMIT" || args.left() == 0 {
             return Err(SYNTAX_ERROR.into());
         }
-        let given = integer(args.bytes()?).and_then(|limit| usize::try_from(limit).ok());
-        limit = given.ok_or("ERR LIMIT can't be negative")?;
+        let parsed = integer(args.bytes()?).and_then(|limit| usize::try_from(limit).ok());
+        limit = parsed.ok_or("ERR LIMIT can't be negative")?;
     }
     Ok((keys, if limit == 0 { usize::MAX } else { limit }))
 }
 
 /// Combines several sets, some of which may be missing. Yields each member once.
-type Combine = for<'a> fn(&[Option<&'a Set>], Looks<'_>) -> Result<Vec<Item<'a>>, Failure>;
+type Combine = for<'a> fn(&[Option<&'a Set>], VisitBudget<'_>) -> Result<Vec<Item<'a>>, Failure>;
 
 fn read(args: &mut Args<'_>, combine: Combine) -> Result<Read, Failure> {
     let keys = args.keys()?;
     Ok(Box::new(move |view| {
         let sets = sets(&keys, |key| view.find(key))?;
-        members(combine(&sets, view.looks())?, view.room())
+        members(combine(&sets, view.visits())?, view.room())
     }))
 }
 
-fn members(members: Vec<Item<'_>>, mut room: Room) -> Result<Output, Failure> {
+fn members(members: Vec<Item<'_>>, mut room: ReplyBudget) -> Result<Output, Failure> {
     let instead = "store them with SUNIONSTORE and its like, and read that in parts with SSCAN";
     let members =
         members.into_iter().map(|member| room.take(Output::Bytes(member.to_bytes()), instead));
@@ -118,7 +118,7 @@ fn store(args: &mut Args<'_>, combine: Combine) -> Result<Write, Failure> {
     Ok(Box::new(move |edit| {
         let mut set = Set::default();
         let sets = sets(&keys, |key| edit.find(key))?;
-        for member in combine(&sets, edit.looks())? {
+        for member in combine(&sets, edit.visits())? {
             set.add(member.bytes());
         }
         let count = set.len();
@@ -138,20 +138,26 @@ fn names(set: &Set) -> impl Iterator<Item = Item<'_>> {
     set.iter().map(|Pair { name, .. }| name)
 }
 
-fn union<'a>(sets: &[Option<&'a Set>], mut looks: Looks<'_>) -> Result<Vec<Item<'a>>, Failure> {
+fn union<'a>(
+    sets: &[Option<&'a Set>],
+    mut visits: VisitBudget<'_>,
+) -> Result<Vec<Item<'a>>, Failure> {
     let sets = || sets.iter().copied().flatten();
-    looks.take(sets().map(|set| set.len()).sum())?;
+    visits.take(sets().map(|set| set.len()).sum())?;
     let mut members: Vec<_> = sets().flat_map(names).collect();
     members.sort_unstable_by_key(|member| member.bytes());
     members.dedup_by_key(|member| member.bytes());
     Ok(members)
 }
 
-fn common<'a>(sets: &[Option<&'a Set>], mut looks: Looks<'_>) -> Result<Vec<Item<'a>>, Failure> {
+fn common<'a>(
+    sets: &[Option<&'a Set>],
+    mut visits: VisitBudget<'_>,
+) -> Result<Vec<Item<'a>>, Failure> {
     let all: Option<Vec<&Set>> = sets.iter().copied().collect();
     let smallest = all.iter().flatten().copied().min_by_key(|set| set.len());
     let Some(smallest) = smallest else { return Ok(Vec::new()) };
-    looks.take(smallest.len().saturating_mul(sets.len()))?;
+    visits.take(smallest.len().saturating_mul(sets.len()))?;
     let is_common =
         |member: &Item<'_>| sets.iter().copied().flatten().all(|set| set.contains(member.bytes()));
     Ok(names(smallest).filter(is_common).collect())
@@ -159,10 +165,10 @@ fn common<'a>(sets: &[Option<&'a Set>], mut looks: Looks<'_>) -> Result<Vec<Item
 
 fn difference<'a>(
     sets: &[Option<&'a Set>],
-    mut looks: Looks<'_>,
+    mut visits: VisitBudget<'_>,
 ) -> Result<Vec<Item<'a>>, Failure> {
     let Some(first) = sets.first().copied().flatten() else { return Ok(Vec::new()) };
-    looks.take(first.len().saturating_mul(sets.len()))?;
+    visits.take(first.len().saturating_mul(sets.len()))?;
     let is_alone = |member: &Item<'_>| {
         !sets[1..].iter().copied().flatten().any(|set| set.contains(member.bytes()))
     };

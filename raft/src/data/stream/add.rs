@@ -147,7 +147,7 @@ impl Wanted {
 /// What to trim.
 #[derive(Clone, Copy, Debug)]
 struct Trim {
-    keeps: Keeps,
+    keeps: Retention,
     /// Whether trimming is approximate.
     about: bool,
     /// Most entries to remove. 0: no limit.
@@ -155,7 +155,7 @@ struct Trim {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Keeps {
+enum Retention {
     /// This many.
     Last(usize),
     /// Those from this id on.
@@ -177,11 +177,13 @@ impl Trim {
             word = args.bytes()?;
         }
         let keeps = if option == "MINID" {
-            Keeps::From(Id::parse(word, 0)?)
+            Retention::From(Id::parse(word, 0)?)
         } else {
             let count =
                 crate::data::args::integer(word).ok_or(crate::data::args::NOT_AN_INTEGER)?;
-            Keeps::Last(usize::try_from(count).or(Err("ERR The MAXLEN argument must be >= 0."))?)
+            Retention::Last(
+                usize::try_from(count).or(Err("ERR The MAXLEN argument must be >= 0."))?,
+            )
         };
         *trim = Some(Self { keeps, about, limit: if about { LIMIT } else { 0 } });
         Ok(())
@@ -206,8 +208,8 @@ impl Trim {
     fn of(self, stream: &mut Stream) -> usize {
         let all = stream.all();
         let mut count = match self.keeps {
-            Keeps::Last(keeps) => all.len().saturating_sub(keeps),
-            Keeps::From(id) => stream.between(&(id..=Id::MAX)).start - all.start,
+            Retention::Last(keeps) => all.len().saturating_sub(keeps),
+            Retention::From(id) => stream.between(&(id..=Id::MAX)).start - all.start,
         };
         let limit = if self.limit == 0 { usize::MAX } else { self.limit };
         if self.about && (count < all.len() || limit < count) {
@@ -317,13 +319,13 @@ mod tests {
         let field = [Bytes::from_static(b"f")];
         let mut stream = Stream::default();
         (1..=500).for_each(|ms| stream.add(Id::new(ms, 0), &field));
-        let trim = |about, limit| Trim { keeps: Keeps::Last(55), about, limit };
+        let trim = |about, limit| Trim { keeps: Retention::Last(55), about, limit };
         assert_eq!(trim(true, 250).of(&mut stream), 200);
         assert_eq!(trim(true, 0).of(&mut stream), 200);
         assert_eq!(trim(true, 0).of(&mut stream), 0);
         assert_eq!(trim(false, 0).of(&mut stream), 45);
         assert_eq!(stream.first().map(|it| it.id), Some(Id::new(446, 0)));
-        let all = Trim { keeps: Keeps::From(Id::MAX), about: true, limit: 0 };
+        let all = Trim { keeps: Retention::From(Id::MAX), about: true, limit: 0 };
         assert_eq!((all.of(&mut stream), stream.len()), (55, 0));
     }
 }

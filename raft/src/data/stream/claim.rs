@@ -67,11 +67,11 @@ pub const XAUTOCLAIM: Operation = Operation {
     run: Run::Write(claim_next),
 };
 
-/// Default count of `XAUTOCLAIM`. It scans up to `LOOKS_EACH` entries for each.
+/// Default count of `XAUTOCLAIM`. It scans up to `VISITS_EACH` entries for each.
 const COUNT: usize = 100;
 /// The largest count that Redis accepts.
 const COUNT_MAX: usize = usize::MAX >> 5;
-const LOOKS_EACH: usize = 10;
+const VISITS_EACH: usize = 10;
 
 fn found<'a>(
     stream: Option<&'a Stream>,
@@ -120,7 +120,7 @@ fn pending(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Read, Failure> 
     let consumer = (0 < args.left()).then(|| super::group::name(args)).transpose()?;
     Ok(Box::new(move |view| {
         let (stream, group) = found(view.find::<Stream>(&key)?, &key, &name)?;
-        let (mut room, mut looks, now) = (view.room(), view.looks(), view.now());
+        let (mut room, mut visits, now) = (view.room(), view.visits(), view.now());
         let all = stream.consumers(group);
         let one = consumer.as_ref().map(|name| stream.consumer(group, name));
         let places = match one {
@@ -130,8 +130,8 @@ fn pending(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Read, Failure> 
         };
         let mut rows = Vec::new();
         let mut add = |id: Id, pending: Pending| {
-            looks.take(1)?;
-            let since = idle(now, pending.given);
+            visits.take(1)?;
+            let since = idle(now, pending.delivered_at);
             let name = all.iter().find(|(_, it)| it.number == pending.consumer);
             let name = name.map_or(Output::Nil, |(name, _)| Output::Bytes(name.to_bytes()));
             if least_idle <= since {
@@ -166,7 +166,7 @@ struct Claim {
     /// The minimum idle time.
     least_idle: u64,
     /// The delivery time to set, if not now.
-    given: Option<Given>,
+    given: Option<DeliveryTime>,
     times: Option<u64>,
     /// Whether entries that are not pending are claimed too.
     force: bool,
@@ -174,7 +174,7 @@ struct Claim {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Given {
+enum DeliveryTime {
     /// So many milliseconds ago.
     Ago(i64),
     At(i64),
@@ -186,8 +186,8 @@ impl Claim {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
         let given = match self.given {
             None => now_ms,
-            Some(Given::At(ms)) => ms,
-            Some(Given::Ago(ms)) => now_ms.saturating_sub(ms),
+            Some(DeliveryTime::At(ms)) => ms,
+            Some(DeliveryTime::Ago(ms)) => now_ms.saturating_sub(ms),
         };
         u64::try_from(given).ok().filter(|ms| *ms <= now.0).map_or(now, LogTime)
     }
@@ -195,12 +195,12 @@ impl Claim {
     /// Returns the pending record of a claimed entry. `None`: it is not claimed.
     fn of(&self, before: Option<Pending>, now: LogTime) -> Option<Pending> {
         let is_due = match before {
-            Some(before) => self.least_idle <= idle(now, before.given),
+            Some(before) => self.least_idle <= idle(now, before.delivered_at),
             None => self.force,
         };
         let times = before.map_or(1, |it| it.times).saturating_add((!self.ids_alone).into());
-        let (given, times) = (self.given(now), self.times.unwrap_or(times));
-        is_due.then_some(Pending { consumer: 0, given, times })
+        let (delivered_at, times) = (self.given(now), self.times.unwrap_or(times));
+        is_due.then_some(Pending { consumer: 0, delivered_at, times })
     }
 
     fn output(&self, entry: Entry<'_>) -> Output {
@@ -231,10 +231,10 @@ fn claim(args: &mut Args<'_>) -> Result<Write, Failure> {
             b"FORCE" => claim.force = true,
             b"JUSTID" => claim.ids_alone = true,
             b"IDLE" if 0 < args.left() => {
-                claim.given = Some(Given::Ago(number(args, "IDLE option")?));
+                claim.given = Some(DeliveryTime::Ago(number(args, "IDLE option")?));
             }
             b"TIME" if 0 < args.left() => {
-                claim.given = Some(Given::At(number(args, "TIME option")?));
+                claim.given = Some(DeliveryTime::At(number(args, "TIME option")?));
             }
             b"RETRYCOUNT" if 0 < args.left() => {
                 claim.times = u64::try_from(number(args, "RETRYCOUNT option")?).ok();
@@ -298,15 +298,15 @@ fn claim_next(args: &mut Args<'_>) -> Result<Write, Failure> {
     }
     Ok(Box::new(move |edit| {
         let (now, mut room) = (edit.now(), edit.room());
-        let mut looks = edit.looks();
+        let mut visits = edit.visits();
         found(edit.find::<Stream>(&key)?, &key, &name)?;
         edit.update(&key, |stream: &mut Stream| {
             let (_, group) = found(Some(stream), &key, &name)?;
             let places = stream.pending(group, &ids);
             let (mut claimed, mut outputs, mut gone) = (Vec::new(), Vec::new(), Vec::new());
-            let (mut left, mut next) = (count.saturating_mul(LOOKS_EACH), None);
+            let (mut left, mut next) = (count.saturating_mul(VISITS_EACH), None);
             for (id, before) in stream.all_pending(places) {
-                if left == 0 || count == claimed.len() + gone.len() || looks.take(1).is_err() {
+                if left == 0 || count == claimed.len() + gone.len() || visits.take(1).is_err() {
                     next = Some(id);
                     break;
                 }

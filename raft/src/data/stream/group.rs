@@ -8,7 +8,7 @@ use super::id::{ID_BYTES, Id};
 use super::{CONSUMER, GROUP, Head, PENDING, Stream, TAKEN};
 use crate::data::Failure;
 use crate::data::args::Args;
-use crate::data::given::Looks;
+use crate::data::context::VisitBudget;
 use crate::data::map::{put_text, text_at};
 use crate::data::sequence::Item;
 use crate::limits;
@@ -39,7 +39,7 @@ pub struct Pending {
     /// The number of that consumer.
     pub consumer: u64,
     /// The last delivery time.
-    pub given: LogTime,
+    pub delivered_at: LogTime,
     /// The delivery count.
     pub times: u64,
 }
@@ -64,7 +64,11 @@ impl Consumer {
 
 impl Pending {
     pub(super) fn of(mut value: &[u8]) -> Self {
-        Self { consumer: value.get_u64(), given: LogTime(value.get_u64()), times: value.get_u64() }
+        Self {
+            consumer: value.get_u64(),
+            delivered_at: LogTime(value.get_u64()),
+            times: value.get_u64(),
+        }
     }
 }
 
@@ -180,11 +184,11 @@ impl Stream {
         &mut self,
         group: Group,
         name: &[u8],
-        mut looks: Looks<'_>,
+        mut visits: VisitBudget<'_>,
     ) -> Result<usize, Failure> {
         let Some(consumer) = self.consumer(group, name) else { return Ok(0) };
         let places = self.taken_by(consumer, &(Id::ZERO..=Id::MAX));
-        looks.take(places.len())?;
+        visits.take(places.len())?;
         let ids: Vec<_> = self.taken(places.clone()).collect();
         self.0.remove(places);
         for id in &ids {
@@ -241,7 +245,7 @@ impl Stream {
         let mut record = [&numbered(PENDING, group.number), &id.to_bytes()[..]].concat();
         let place = record.len();
         record.put_u64(pending.consumer);
-        record.put_u64(pending.given.0);
+        record.put_u64(pending.delivered_at.0);
         record.put_u64(pending.times);
         self.0.settle(&record, place);
     }

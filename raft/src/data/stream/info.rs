@@ -8,7 +8,7 @@ use super::manage::no_such_group;
 use super::{Entry, INSTEAD, Stream};
 use crate::command::call::Output;
 use crate::data::args::Args;
-use crate::data::given::Room;
+use crate::data::context::ReplyBudget;
 use crate::data::sequence::Item;
 use crate::data::{Failure, Keys, Operation, Run};
 use crate::types::LogTime;
@@ -133,7 +133,7 @@ fn consumer(stream: &Stream, name: Item<'_>, consumer: Consumer, now: LogTime) -
 }
 
 /// Returns the full reply, with up to `count` entries of each kind.
-fn all(stream: &Stream, count: usize, mut room: Room) -> Result<Output, Failure> {
+fn all(stream: &Stream, count: usize, mut room: ReplyBudget) -> Result<Output, Failure> {
     let entries = Stream::outputs(stream.entries(stream.all()).take(count), &mut room)?;
     let groups = stream.groups().into_iter();
     let groups = groups.map(|(name, group)| in_full(stream, name, group, count, &mut room));
@@ -146,7 +146,7 @@ fn in_full(
     name: Item<'_>,
     group: Group,
     count: usize,
-    room: &mut Room,
+    room: &mut ReplyBudget,
 ) -> Result<Output, Failure> {
     let (every, consumers) = (Id::ZERO..=Id::MAX, stream.consumers(group));
     let name_of = |number| {
@@ -155,7 +155,8 @@ fn in_full(
     };
     let taken = stream.pending(group, &every);
     let pending = stream.all_pending(taken.clone()).take(count).map(|(id, it)| {
-        let row = vec![id.output(), name_of(it.consumer), number(it.given.0), number(it.times)];
+        let row =
+            vec![id.output(), name_of(it.consumer), number(it.delivered_at.0), number(it.times)];
         room.take(Output::List(row), INSTEAD)
     });
     let pending = Output::List(pending.collect::<Result<_, _>>()?);
@@ -164,7 +165,7 @@ fn in_full(
         let (pel_count, ids) = (Output::count(taken.len()), stream.taken(taken).take(count));
         let pending = ids.filter_map(|id| Some((id, stream.pending_entry(group, id)?)));
         let pending = pending.map(|(id, it)| {
-            let row = vec![id.output(), number(it.given.0), number(it.times)];
+            let row = vec![id.output(), number(it.delivered_at.0), number(it.times)];
             room.take(Output::List(row), INSTEAD)
         });
         Ok(map([

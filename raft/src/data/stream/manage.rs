@@ -45,11 +45,11 @@ pub const XGROUP: Operation = Operation {
             "DELCONSUMER" => {
                 let consumer = name(args)?;
                 Ok(Box::new(move |edit| {
-                    let looks = edit.looks();
+                    let visits = edit.visits();
                     expect(edit.find::<Stream>(&key)?)?;
                     edit.by("XGROUP-DELCONSUMER").update(&key, |stream: &mut Stream| {
                         let group = expect_group(stream, &key, &group)?;
-                        Ok(Output::count(stream.remove_consumer(group, &consumer, looks)?))
+                        Ok(Output::count(stream.remove_consumer(group, &consumer, visits)?))
                     })
                 }))
             }

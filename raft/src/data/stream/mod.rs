@@ -28,7 +28,7 @@ use std::ops::{Range, RangeInclusive};
 use bytes::{Buf, BufMut, Bytes};
 
 use super::Failure;
-use super::given::Room;
+use super::context::ReplyBudget;
 use super::map::{put_text, text_at};
 use super::sequence::{Item, Sequence};
 use crate::command::call::Output;
@@ -191,7 +191,7 @@ impl Stream {
     /// Returns entries as replies.
     fn outputs<'a>(
         entries: impl Iterator<Item = Entry<'a>>,
-        room: &mut Room,
+        room: &mut ReplyBudget,
     ) -> Result<Output, Failure> {
         let entries = entries.map(|it| room.take(it.output(), INSTEAD));
         Ok(Output::List(entries.collect::<Result<_, _>>()?))

@@ -120,7 +120,11 @@ mod tests {
         let group = stream.group(b"g").expect("it was just made");
         let consumer = stream.see(group, b"c", LogTime(5)).number;
         for ms in 1..=3 {
-            stream.give(group, Id::new(ms, 0), Pending { consumer, given: LogTime(5), times: ms });
+            stream.give(
+                group,
+                Id::new(ms, 0),
+                Pending { consumer, delivered_at: LogTime(5), times: ms },
+            );
         }
         stream
     }

@@ -12,7 +12,7 @@ use super::id::Id;
 use super::{Entry, INSTEAD, Stream};
 use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR};
-use crate::data::given::Room;
+use crate::data::context::ReplyBudget;
 use crate::data::keyspace::Edit;
 use crate::data::stored::Typed;
 use crate::data::{Failure, Keys, Operation, Run};
@@ -94,7 +94,7 @@ const GIVEN_MAX: usize = 10_000;
 #[derive(Clone, Debug, Default)]
 pub struct Places {
     /// The blocking timeout.
-    pub patience: Option<usize>,
+    pub wait_timeout: Option<usize>,
     /// The name of the group.
     pub group: Option<usize>,
     /// The keys: the first half of what follows `STREAMS`. The ids follow them.
@@ -115,7 +115,7 @@ impl Places {
                 places.group = Some(value);
                 3
             } else if is(b"BLOCK") {
-                places.patience = Some(value);
+                places.wait_timeout = Some(value);
                 2
             } else if is(b"COUNT") {
                 2
@@ -139,7 +139,7 @@ enum After {
     /// The stream's last entry, so nothing is returned.
     Last,
     /// The group's last delivered entry.
-    Given,
+    CallContext,
 }
 
 /// The parsed arguments.
@@ -186,7 +186,7 @@ impl Asked {
             match &args.bytes()?[..] {
             b"$" if for_group => Err("ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.".into()),
             b"$" => Ok(After::Last),
-            b">" if for_group => Ok(After::Given),
+            b">" if for_group => Ok(After::CallContext),
             b">" => Err("ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
             id => Id::parse(id, 0).map(After::This),
         }
@@ -207,14 +207,14 @@ pub fn patience_ms(text: &[u8]) -> Result<u64, Failure> {
 /// The reply's size budget. Long entries shorten the page; the client continues after the last.
 #[derive(Debug)]
 struct Page {
-    room: Room,
+    room: ReplyBudget,
     /// Bytes that are left before no more entries are begun.
     left: usize,
     is_empty: bool,
 }
 
 impl Page {
-    fn new(room: Room) -> Self {
+    fn new(room: ReplyBudget) -> Self {
         Self { room, left: room.bytes() / 2, is_empty: true }
     }
 
@@ -273,7 +273,7 @@ impl Reader {
                     self.give_again(stream, group, ids, now);
                     Ok(Some(entries))
                 }
-                After::Given | After::Last => self.read_new(stream, group, page, now),
+                After::CallContext | After::Last => self.read_new(stream, group, page, now),
             }
         })
     }
@@ -307,7 +307,7 @@ impl Reader {
                 && stream.entry(id).is_some()
             {
                 let times = before.times.saturating_add(1);
-                stream.give(group, id, Pending { consumer, given: now, times });
+                stream.give(group, id, Pending { consumer, delivered_at: now, times });
             }
         }
     }
@@ -330,7 +330,7 @@ impl Reader {
         let group = stream.advance(&self.group, group, &ids);
         let consumer = stream.see(group, &self.consumer, now).number;
         for id in ids.iter().filter(|_| !self.acknowledges) {
-            stream.give(group, *id, Pending { consumer, given: now, times: 1 });
+            stream.give(group, *id, Pending { consumer, delivered_at: now, times: 1 });
         }
         Ok(Some(taken))
     }

@@ -40,7 +40,7 @@ mod tests {
             let mut words = command.split(' ');
             let (operation, _) = Operation::named(words.next().unwrap().as_bytes()).unwrap();
             let calls = vec![Call { operation, words: words.map(Into::into).collect() }];
-            let batch = Batch { output_bytes_max: 64, looks_max: 16, calls, ..Batch::default() };
+            let batch = Batch { output_bytes_max: 64, visits_max: 16, calls, ..Batch::default() };
             let outputs = data::run(&batch, &mut keyspace, &mut Changes::default());
             assert_eq!(outputs, Some(vec![expected]), "{command}");
         }

@@ -69,7 +69,7 @@ pub const MGET: Operation = Operation {
     run: Run::Read(|args| {
         let keys = args.keys()?;
         Ok(Box::new(move |view| {
-            let mut room = limits::STRETCH_BYTES_MAX;
+            let mut room = limits::SCAN_PAGE_BYTES_MAX;
             let values = keys.iter().map(|key| {
                 let value = view.get(key).and_then(Stored::plain);
                 let value: Option<Bytes> = value.map(|it| it.value().into_bytes());

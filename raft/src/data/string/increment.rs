@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::command::increment::{Counted, Increment, Life, Uncounted};
+use crate::command::increment::{Counted, Increment, TtlPolicy, Uncounted};
 use crate::command::{CommandResult, Condition};
 use crate::data::args::integer;
 use crate::data::keyspace::Edit;
@@ -27,9 +27,9 @@ pub fn increment(edit: &mut Edit<'_>, asked: &Increment) -> Result<Counted, Unco
     let (created, kept) = (before.is_none(), before.and_then(Stored::deadline));
     let value = sum(before, asked)?;
     let deadline = match asked.life {
-        Life::OfCreated(ttl) if created => Some(edit.deadline(ttl)),
-        Life::Renewed(ttl) => Some(edit.deadline(ttl)),
-        Life::Kept | Life::OfCreated(_) => edit.or_default_deadline(&asked.key, kept),
+        TtlPolicy::OfCreated(ttl) if created => Some(edit.deadline(ttl)),
+        TtlPolicy::Renewed(ttl) => Some(edit.deadline(ttl)),
+        TtlPolicy::Kept | TtlPolicy::OfCreated(_) => edit.or_default_deadline(&asked.key, kept),
     };
     let text = Value::try_from(Bytes::from(value.to_string())).expect("twenty bytes at most");
     edit.put(&asked.key, &text, deadline);

@@ -6,7 +6,7 @@ use super::{SortedSet, list, score_of};
 use crate::command::call::Output;
 use crate::data::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR};
 use crate::data::collection::Content;
-use crate::data::given::Looks;
+use crate::data::context::VisitBudget;
 use crate::data::map::Map;
 use crate::data::number::float;
 use crate::data::set::Set;
@@ -79,7 +79,7 @@ pub const ZINTERCARD: Operation = Operation {
         let (keys, limit) = keys_and_limit(args)?;
         let asked = Asked::of(keys, How::All);
         Ok(Box::new(move |view| {
-            let members = asked.scores(|key| view.get(key), view.looks())?;
+            let members = asked.scores(|key| view.get(key), view.visits())?;
             Ok(Output::count(members.len().min(limit)))
         }))
     }),
@@ -120,8 +120,8 @@ impl Asked {
                 "WITHSCORES" if !stores => asked.with_scores = true,
                 "WEIGHTS" if how != How::First && asked.keys.len() <= args.left() => {
                     for (_, weight) in &mut asked.keys {
-                        let given = float(args.bytes()?);
-                        *weight = given.map_err(|_no_number| "ERR weight value is not a float")?;
+                        let parsed = float(args.bytes()?);
+                        *weight = parsed.map_err(|_no_number| "ERR weight value is not a float")?;
                     }
                 }
                 "AGGREGATE" if how != How::First => {
@@ -142,14 +142,14 @@ impl Asked {
     fn scores<'a>(
         &self,
         get: impl Fn(&Key) -> Option<&'a Stored>,
-        mut looks: Looks<'_>,
+        mut visits: VisitBudget<'_>,
     ) -> Result<BTreeMap<&'a [u8], f64>, Failure> {
         let sources = self.keys.iter().map(|(key, weight)| Source::of(get(key), *weight));
         let sources = sources.collect::<Result<Vec<_>, _>>()?;
         let combined = |a: f64, b: f64| number((self.combine)(a, b));
         let mut members = BTreeMap::new();
         if self.how == How::Any {
-            looks.take(sources.iter().map(Source::len).sum())?;
+            visits.take(sources.iter().map(Source::len).sum())?;
             for (member, score) in sources.iter().flat_map(Source::members) {
                 let before = members.get(member).copied();
                 members.insert(member, before.map_or(score, |before| combined(before, score)));
@@ -160,7 +160,7 @@ impl Asked {
             How::All => (0..sources.len()).min_by_key(|at| sources[*at].len()).unwrap_or(0),
             How::Any | How::First => 0,
         };
-        looks.take(sources[first].len().saturating_mul(sources.len()))?;
+        visits.take(sources[first].len().saturating_mul(sources.len()))?;
         let others = || sources.iter().enumerate().filter(|(at, _)| *at != first);
         for (member, score) in sources[first].members() {
             let mut scores = others().map(|(_, source)| source.score(member));
@@ -178,10 +178,10 @@ impl Asked {
     fn combined<'a>(
         &self,
         get: impl Fn(&Key) -> Option<&'a Stored>,
-        looks: Looks<'_>,
+        visits: VisitBudget<'_>,
     ) -> Result<SortedSet, Failure> {
         let mut set = SortedSet::default();
-        for (member, score) in self.scores(get, looks)? {
+        for (member, score) in self.scores(get, visits)? {
             set.set(member, score);
         }
         Ok(set)
@@ -234,7 +234,7 @@ fn number(score: f64) -> f64 {
 fn read(args: &mut Args<'_>, how: How) -> Result<Read, Failure> {
     let asked = Asked::parse(args, how, false)?;
     Ok(Box::new(move |view| {
-        let set = asked.combined(|key| view.get(key), view.looks())?;
+        let set = asked.combined(|key| view.get(key), view.visits())?;
         list(set.range(0..set.len()), asked.with_scores, view.room())
     }))
 }
@@ -243,7 +243,7 @@ fn store(args: &mut Args<'_>, how: How) -> Result<Write, Failure> {
     let destination = args.key()?;
     let asked = Asked::parse(args, how, true)?;
     Ok(Box::new(move |edit| {
-        let set = asked.combined(|key| edit.get(key), edit.looks())?;
+        let set = asked.combined(|key| edit.get(key), edit.visits())?;
         let count = set.len();
         edit.put_content(&destination, Content::Collection(set.into()), None);
         Ok(Output::count(count))

@@ -541,11 +541,11 @@ impl Search {
         centre: Place,
         view: &View<'_>,
     ) -> Result<Vec<(f64, Scored<'a>)>, Failure> {
-        let (mut looks, mut found) = (view.looks(), Vec::new());
+        let (mut visits, mut found) = (view.visits(), Vec::new());
         for scores in self.area.scores(centre) {
             let below = |score: u64| set.ranks_below(score as f64, false);
             for scored in set.range(below(scores.start)..below(scores.end)) {
-                looks.take(1)?;
+                visits.take(1)?;
                 let distance = self.area.distance(centre, Place::of(scored.score));
                 found.extend(distance.map(|distance| (distance, scored)));
                 if self.any && self.count == Some(found.len()) {
@@ -574,7 +574,7 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::given::Chance;
+    use crate::data::context::SeededRng;
 
     fn place(longitude: f64, latitude: f64) -> Place {
         Place { longitude, latitude }
@@ -593,9 +593,9 @@ mod tests {
     /// Also around the poles and the antimeridian.
     #[test]
     fn what_is_in_an_area_has_a_score_that_is_searched() {
-        let mut chance = Chance::new(7);
+        let mut rng = SeededRng::new(7);
         let mut draw = |from: f64, to: f64| {
-            from + (chance.draw() >> 11) as f64 / (1_u64 << 53) as f64 * (to - from)
+            from + (rng.draw() >> 11) as f64 / (1_u64 << 53) as f64 * (to - from)
         };
         let mut found = 0;
         for _ in 0..40_000 {

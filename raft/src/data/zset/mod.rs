@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::BufMut;
 
 use super::Failure;
-use super::given::Room;
+use super::context::ReplyBudget;
 use super::keyspace::View;
 use super::map::Map;
 use super::number::shown;
@@ -79,7 +79,7 @@ fn number(score: f64) -> Output {
 fn list<'a>(
     members: impl Iterator<Item = Scored<'a>>,
     with_scores: bool,
-    mut room: Room,
+    mut room: ReplyBudget,
 ) -> Result<Output, Failure> {
     if with_scores {
         let pairs = members.map(|it| {

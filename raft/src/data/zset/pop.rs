@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::{SortedSet, list};
 use crate::command::call::Output;
-use crate::data::args::{Args, SYNTAX_ERROR, patience};
+use crate::data::args::{Args, SYNTAX_ERROR, wait_timeout};
 use crate::data::keyspace::Edit;
 use crate::data::{Failure, Keys, Operation, Run, Write};
 use crate::types::Key;
@@ -63,7 +63,7 @@ pub const BZMPOP: Operation = Operation {
     run: Run::Write(|args| {
         let timeout = args.bytes()?;
         let pop = pop_several(args)?;
-        patience(timeout)?;
+        wait_timeout(timeout)?;
         Ok(pop)
     }),
 };

@@ -34,7 +34,7 @@ pub const ZRANGESTORE: Operation = Operation {
             let mut copy = SortedSet::default();
             if let Some(set) = edit.find::<SortedSet>(&source)? {
                 let ranks = range.ranks(set);
-                edit.looks().take(ranks.len())?;
+                edit.visits().take(ranks.len())?;
                 for it in set.range(ranks) {
                     copy.set(it.member.bytes(), it.score);
                 }
@@ -269,10 +269,10 @@ fn remove(args: &mut Args<'_>, form: Form) -> Result<Write, Failure> {
     let key = args.key()?;
     let asked = Asked::plain(args, form)?;
     Ok(Box::new(move |edit| {
-        let mut looks = edit.looks();
+        let mut visits = edit.visits();
         let removed = edit.update(&key, |set: &mut SortedSet| {
             let ranks = asked.ranks(set);
-            looks.take(ranks.len())?;
+            visits.take(ranks.len())?;
             let count = ranks.len();
             set.remove_ranks(ranks);
             Ok(count)

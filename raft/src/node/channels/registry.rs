@@ -256,7 +256,7 @@ impl Subscriber {
     }
 
     /// Waits until there is something to take.
-    pub async fn told(&self) {
+    pub async fn messages_ready(&self) {
         self.backlog.filled().await;
     }
 }

@@ -38,7 +38,7 @@ impl Node {
     /// are asked, unless the client asks each node itself.
     pub async fn listened(&self, interest: Interest, pattern: &[u8]) -> BTreeSet<Bytes> {
         let registry = &self.inner.channels.registry;
-        let here = registry.names(interest, pattern, limits::STRETCH_BYTES_MAX);
+        let here = registry.names(interest, pattern, limits::SCAN_PAGE_BYTES_MAX);
         let mut names = BTreeSet::from_iter(here);
         for mut answer in self.ask_others(What::Names, interest, [pattern].into_iter()).await {
             while let Ok(name) = answer.read() {
@@ -94,7 +94,7 @@ impl Channels {
             let name = body.read::<Bytes>()?;
             match what {
                 What::Names => {
-                    let names = registry.names(interest, &name, limits::STRETCH_BYTES_MAX);
+                    let names = registry.names(interest, &name, limits::SCAN_PAGE_BYTES_MAX);
                     names.iter().for_each(|name| answer.bytes32(name));
                     // One pattern: the answer fits.
                     break;

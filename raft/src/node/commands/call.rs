@@ -332,12 +332,12 @@ fn batch(
     script_rights: Option<Rights>,
 ) -> Command {
     let output_bytes_max = u32::try_from(limits::ANSWER_BYTES_MAX).expect("a few MiB");
-    let looks_max = u32::try_from(limits::LOOKS_MAX).expect("a few million");
+    let visits_max = u32::try_from(limits::VISITS_MAX).expect("a few million");
     let seed = runtime::random().random();
     Command::Run(Box::new(Batch {
         watched,
         output_bytes_max,
-        looks_max,
+        visits_max,
         seed,
         calls,
         script_rights,

@@ -62,7 +62,7 @@ impl Node {
         let keys_max = usize::try_from(scan.keys_max).unwrap_or(usize::MAX);
         let page_bytes = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
         let share = page_bytes.min(limits::PAGE_BYTES_MAX) / shards.len().max(1);
-        let share = share.clamp(1, limits::STRETCH_BYTES_MAX);
+        let share = share.clamp(1, limits::SCAN_PAGE_BYTES_MAX);
         let scan = Scan { bytes_max: u32::try_from(share).expect("a few MiB"), ..scan };
         let ask = async |shard| {
             let consistency = not_before(consistency, seen.iter().find(|it| it.shard == shard));
@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
     use crate::data::collection::Kind;
-    use crate::shard::scan::Stretch;
+    use crate::shard::scan::ScanPage;
     use crate::types::{Epoch, LogTime, NodeId, Revision, ShardId, Term};
 
     fn scanned(keys: &[&'static str], upto: Option<&'static str>) -> Scanned {
@@ -137,7 +137,7 @@ mod tests {
             log_time: LogTime(1),
             map_epoch: Epoch(1),
         };
-        let stretch = Stretch {
+        let stretch = ScanPage {
             keys: keys.iter().map(listed).collect(),
             upto: upto.map(|key| Bytes::from_static(key.as_bytes())),
             applied: Revision(1),

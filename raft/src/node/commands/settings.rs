@@ -185,7 +185,7 @@ pub(crate) async fn enforce(inner: Arc<Inner>) {
         inner.replicas.make_room();
         let changed = tables.wait_for(|new| new.version() != table.version());
         // The next round is due either way.
-        drop(timeout(limits::ROOM_LOOK_INTERVAL, changed).await);
+        drop(timeout(limits::SPACE_POLL_INTERVAL, changed).await);
     }
 }
 
@@ -197,7 +197,7 @@ async fn catch_up_namespaces(inner: &Inner) {
         it.leads() && it.content().state.namespaces().settings().version < namespaces.version
     });
     let behind = behind.iter().map(|it| it.group().shard).collect();
-    let deadline = Instant::now() + limits::ROOM_LOOK_INTERVAL;
+    let deadline = Instant::now() + limits::SPACE_POLL_INTERVAL;
     if let Err(error) = copy_namespaces(inner, &namespaces, behind, deadline).await {
         tracing::debug!(%error, "copying the namespaces will be retried");
     }

@@ -71,7 +71,7 @@ impl Router {
                 (Some(shard), Route::Proxy) => self.at_leader(shard, operation, deadline).await,
                 (None, Route::Proxy) => {
                     self.refuse_at_once(&target).map_err(RequestError::NotApplied)?;
-                    let node = self.whom_to_ask(&target, told, tries);
+                    let node = self.node_to_ask(&target, told, tries);
                     self.at(&target, node, operation, deadline).await
                 }
             };
@@ -220,7 +220,7 @@ impl Router {
     }
 
     /// Picks a node for a shard without a local replica: the hinted leader, or else each in turn.
-    fn whom_to_ask(
+    fn node_to_ask(
         &self,
         target: &RouteTarget,
         told: Option<NodeId>,

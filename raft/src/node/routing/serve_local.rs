@@ -19,7 +19,7 @@ use crate::node::elapsed_ms;
 use crate::shard::Shard;
 use crate::shard::lookup::{self, Lookup, ReadFailure, WriteFailure};
 use crate::shard::propose::{Done, Overload};
-use crate::shard::scan::{Scan, Stretch};
+use crate::shard::scan::{Scan, ScanPage};
 use crate::state::effects::is_slow;
 use crate::types::{LogTime, NodeId, ReplicaId, TtlMs};
 use crate::wal::Full;
@@ -328,7 +328,7 @@ pub(super) async fn scan_shard(
     scan: &Scan,
     consistency: Consistency,
     deadline: Instant,
-) -> Result<(Stretch, Guarantee), ReadFailure> {
+) -> Result<(ScanPage, Guarantee), ReadFailure> {
     let Consistency::Stale { max_staleness, min_applied } = consistency else {
         return Ok((shard.scan(scan, deadline).await?, Guarantee::Linearizable));
     };

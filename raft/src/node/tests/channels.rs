@@ -21,7 +21,7 @@ async fn publish(host: &Host, number: usize) {
 async fn until(subscriber: &mut Subscriber, last: usize) -> Vec<usize> {
     let mut numbers = Vec::new();
     while numbers.last() != Some(&last) {
-        let told = timeout(PATIENCE, subscriber.told()).await;
+        let told = timeout(PATIENCE, subscriber.messages_ready()).await;
         assert!(told.is_ok(), "nothing comes after {:?}", numbers.last());
         for delivery in subscriber.take(1_000) {
             let text = str::from_utf8(&delivery.message.payload).expect("text");
@@ -92,7 +92,7 @@ fn publishers_wait_only_briefly_for_a_stuck_node() {
             let published = hosts[0].node.publish(Interest::Channel, b"news", &payload).await;
             assert_eq!(published, Ok(0));
             while listener.take(1).is_empty() {
-                listener.told().await;
+                listener.messages_ready().await;
             }
         }
         assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());

@@ -19,7 +19,7 @@ impl Host {
     }
 
     /// Begins an operation and waits for its end.
-    async fn carry_out(&self, asked: &ChangeRequest) {
+    async fn execute(&self, asked: &ChangeRequest) {
         let operation = self.begin(asked).await.unwrap_or_else(|why| panic!("{asked:?}: {why}"));
         self.ended(operation).await;
     }
@@ -64,8 +64,8 @@ fn a_cluster_grows_from_three_to_five_and_shrinks_again() {
         for number in 0..60 {
             hosts[0].put(number).await.expect("it serves");
         }
-        hosts[0].carry_out(&add(3)).await;
-        hosts[1].carry_out(&add(4)).await;
+        hosts[0].execute(&add(3)).await;
+        hosts[1].execute(&add(4)).await;
         assert_eq!(hosts[4].nodes(), BTreeSet::from([1, 2, 3, 4, 5]));
         every_shard_serves(&hosts, 6).await;
         let replicas = |host: &Host| host.node.status().shards.len() - 1;
@@ -73,7 +73,7 @@ fn a_cluster_grows_from_three_to_five_and_shrinks_again() {
         assert!(counts.iter().all(|count| (3..=4).contains(count)), "{counts:?}");
 
         for node in [1, 3] {
-            hosts[4].carry_out(&ChangeRequest::Remove { node: NodeId(node) }).await;
+            hosts[4].execute(&ChangeRequest::Remove { node: NodeId(node) }).await;
         }
         assert_eq!(hosts[4].nodes(), BTreeSet::from([2, 4, 5]));
         let told = timeout(PATIENCE, hosts[0].node.failed()).await.expect("it hears that it left");
@@ -100,7 +100,7 @@ fn a_dead_node_is_replaced_under_the_same_address_by_a_stranger() {
             refused.to_string().contains("steadfast node replace 3 --with m2:7401"),
             "{refused}"
         );
-        hosts[0].carry_out(&ChangeRequest::Replace { node: NodeId(3), peer: address(2) }).await;
+        hosts[0].execute(&ChangeRequest::Replace { node: NodeId(3), peer: address(2) }).await;
         assert_eq!(hosts[2].nodes(), BTreeSet::from([1, 2, 4]));
         hosts[2].whole(6).await;
         every_shard_serves(&hosts, 6).await;
@@ -114,8 +114,8 @@ fn node_rejoins_after_all_others_were_replaced() {
         hosts[0].init(&[0, 1, 2]).await.expect("all are free");
         every_shard_serves(&hosts[..3], 6).await;
         let third = hosts.remove(2).stop().await;
-        hosts[1].carry_out(&ChangeRequest::Replace { node: NodeId(1), peer: address(3) }).await;
-        hosts[2].carry_out(&ChangeRequest::Replace { node: NodeId(2), peer: address(4) }).await;
+        hosts[1].execute(&ChangeRequest::Replace { node: NodeId(1), peer: address(3) }).await;
+        hosts[2].execute(&ChangeRequest::Replace { node: NodeId(2), peer: address(4) }).await;
         let third = start_on(&fabric, 2, third, &address(2)).await.expect("it starts again");
         let current = BTreeSet::from([3, 4, 5]);
         let told = timeout(PATIENCE, async {
@@ -150,10 +150,10 @@ fn a_drained_node_gives_its_leaders_away_before_the_drain_ends() {
         let drained = hosts[0].node.inner.ctx.me();
         let led = || hosts[0].node.inner.monitor.led_by(drained);
         assert!(!led().is_empty(), "it leads its share");
-        hosts[1].carry_out(&ChangeRequest::Drain { node: drained }).await;
+        hosts[1].execute(&ChangeRequest::Drain { node: drained }).await;
         assert_eq!(led(), [], "it leads nothing");
         every_shard_serves(&hosts, 6).await;
-        hosts[1].carry_out(&ChangeRequest::Undrain { node: drained }).await;
+        hosts[1].execute(&ChangeRequest::Undrain { node: drained }).await;
         let returned = timeout(PATIENCE, async {
             while led().is_empty() {
                 sleep(Duration::from_millis(100)).await;
@@ -178,9 +178,9 @@ fn a_drain_does_not_end_on_old_news() {
             })
             .await
             .expect("it gets its share");
-            hosts[0].carry_out(&ChangeRequest::Drain { node }).await;
+            hosts[0].execute(&ChangeRequest::Drain { node }).await;
             assert_eq!(leads(), [], "{node}");
-            hosts[0].carry_out(&ChangeRequest::Undrain { node }).await;
+            hosts[0].execute(&ChangeRequest::Undrain { node }).await;
         }
     });
 }
@@ -189,8 +189,8 @@ fn a_drain_does_not_end_on_old_news() {
 fn replacement_keeps_the_old_node_when_the_new_one_leaves() {
     with_hosts(5, |hosts, _fabric| async move {
         hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-        hosts[0].carry_out(&add(3)).await;
-        hosts[0].carry_out(&ChangeRequest::Pause).await;
+        hosts[0].execute(&add(3)).await;
+        hosts[0].execute(&ChangeRequest::Pause).await;
         let replace = ChangeRequest::Replace { node: NodeId(3), peer: address(4) };
         let replacing = hosts[0].begin(&replace).await.expect("it is free");
         let gone = ChangeRequest::Remove { node: NodeId(5) };
@@ -211,7 +211,7 @@ fn replacement_keeps_the_old_node_when_the_new_one_leaves() {
         });
         let failed = ended.await.expect("it ends").expect("nobody took the place");
         assert!(failed.contains("went again"), "{failed}");
-        hosts[0].carry_out(&ChangeRequest::Resume).await;
+        hosts[0].execute(&ChangeRequest::Resume).await;
         assert_eq!(hosts[0].nodes(), BTreeSet::from([1, 2, 3, 4]));
         every_shard_serves(&hosts[..4], 6).await;
     });
@@ -248,7 +248,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
         // A plan that was overtaken is void.
         let deadline = Instant::now() + PATIENCE;
         let plan = hosts[0].node.plan(&add(3), None, deadline).await.expect("it is free");
-        hosts[1].carry_out(&add(4)).await;
+        hosts[1].execute(&add(4)).await;
         // So is one that has begun, whatever a second time would come to.
         for asked in [add(3), add(4)] {
             let late = hosts[0].node.begin(&asked, "", Some(plan.at), deadline).await;
@@ -403,7 +403,7 @@ fn new_node_gets_replicas_only_once_its_disk_has_room() {
 fn a_newcomer_whose_disk_is_full_may_go_again() {
     with_hosts(4, |hosts, _fabric| async move {
         with_a_full_newcomer(&hosts).await;
-        hosts[0].carry_out(&ChangeRequest::Remove { node: NodeId(4) }).await;
+        hosts[0].execute(&ChangeRequest::Remove { node: NodeId(4) }).await;
         assert_eq!(hosts[0].nodes(), BTreeSet::from([1, 2, 3]));
         every_shard_serves(&hosts[..3], 6).await;
     });

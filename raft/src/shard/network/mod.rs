@@ -74,7 +74,7 @@ pub struct Network {
     condemn: Condemn,
     support: AckTimes,
     /// The highest commit index sent to other replicas.
-    told_committed: Arc<AtomicU64>,
+    announced_commit: Arc<AtomicU64>,
     /// The first entry that the log retains for followers, even if one needs earlier ones.
     kept_from: watch::Sender<u64>,
 }
@@ -95,9 +95,9 @@ pub struct Route {
 impl Network {
     /// Returns the network of the replica `from` of `group`.
     pub fn new(transport: Transport, group: GroupId, from: ReplicaId, condemn: Condemn) -> Self {
-        let (support, told_committed) = (AckTimes::default(), Arc::default());
+        let (support, announced_commit) = (AckTimes::default(), Arc::default());
         let kept_from = watch::Sender::default();
-        Self { transport, group, from, condemn, support, told_committed, kept_from }
+        Self { transport, group, from, condemn, support, announced_commit, kept_from }
     }
 
     /// Returns the lease duration of `node`: `own` for this node, else the one it announced.
@@ -115,14 +115,14 @@ impl Network {
 
     /// Returns the highest commit index sent to other replicas, which they may have applied and exposed to reads: 0
     /// if there is none.
-    pub fn told_committed(&self) -> u64 {
-        self.told_committed.load(Ordering::Acquire)
+    pub fn announced_commit(&self) -> u64 {
+        self.announced_commit.load(Ordering::Acquire)
     }
 
     /// Records the commit index of an outgoing request.
-    fn tell_committed(&self, request: &AppendEntriesRequest<Types>) {
+    fn announce_commit(&self, request: &AppendEntriesRequest<Types>) {
         let index = request.leader_commit.map_or(0, |committed| committed.index);
-        self.told_committed.fetch_max(index, Ordering::AcqRel);
+        self.announced_commit.fetch_max(index, Ordering::AcqRel);
     }
 
     /// Ends streams that are still sending entries before `index`. openraft retains what a stream may read;
@@ -227,12 +227,13 @@ impl Route {
         &self,
         (kind, action): (Kind, RPCTypes),
         message: &M,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<A, RPCError<Types>> {
         let sent = self.send(kind, encode_request(self.to, message));
         let waiting = sent.map_err(|error| unreachable(&error))?;
-        let answer = tokio::time::timeout(patience, waiting).await;
-        let answer = answer.map_err(|_late| self.late(action, patience))?.map_err(unanswered)?;
+        let answer = tokio::time::timeout(reply_timeout, waiting).await;
+        let answer =
+            answer.map_err(|_late| self.late(action, reply_timeout))?.map_err(unanswered)?;
         decode_answer(answer).map_err(malformed)
     }
 
@@ -251,9 +252,9 @@ impl RaftNetworkV2<Types> for Route {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.network.tell_committed(&rpc);
+        self.network.announce_commit(&rpc);
         let what = (Kind::Append, RPCTypes::AppendEntries);
-        self.ask(what, &rpc, stream::patience(&rpc, &option)).await
+        self.ask(what, &rpc, stream::reply_timeout(&rpc, &option)).await
     }
 
     fn stream_append<'s, S>(

@@ -61,10 +61,10 @@ impl Transfer<'_> {
     async fn answer<A: Decode>(
         &self,
         waiting: Waiting,
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<A, RPCError<Types>> {
-        let answer = tokio::time::timeout(patience, waiting).await;
-        let late = |_late| self.route.late(RPCTypes::InstallSnapshot, patience);
+        let answer = tokio::time::timeout(reply_timeout, waiting).await;
+        let late = |_late| self.route.late(RPCTypes::InstallSnapshot, reply_timeout);
         let body: Bytes = answer.map_err(late)?.map_err(unanswered)?;
         decode_answer(body).map_err(malformed)
     }

@@ -58,7 +58,7 @@ const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns the reply timeout for `request`. openraft's own is one heartbeat interval, too short for a slow disk to
 /// store a full request.
-pub(super) fn patience(request: &AppendEntriesRequest<Types>, option: &RPCOption) -> Duration {
+pub(super) fn reply_timeout(request: &AppendEntriesRequest<Types>, option: &RPCOption) -> Duration {
     match request.entries.is_empty() {
         true => option.hard_ttl(),
         false => option.hard_ttl().max(APPEND_ANSWER_TIMEOUT),
@@ -94,7 +94,7 @@ struct Request {
     made: Moment,
     before: Option<RaftLogId>,
     last: Option<RaftLogId>,
-    patience: Duration,
+    reply_timeout: Duration,
     /// Bytes in flight when it was sent, including its own.
     among_bytes: usize,
 }
@@ -248,7 +248,7 @@ where
     }
 
     fn encode(&self, request: &AppendEntriesRequest<Types>) -> Request {
-        self.route.network.tell_committed(request);
+        self.route.network.announce_commit(request);
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         Request {
             body: encode_request(self.route.to, request),
@@ -256,7 +256,7 @@ where
             made: self.route.network.support().now(),
             before: request.prev_log_id,
             last,
-            patience: patience(request, &self.option),
+            reply_timeout: reply_timeout(request, &self.option),
             among_bytes: 0,
         }
     }
@@ -264,7 +264,7 @@ where
     fn push(&mut self, mut request: Request, waiting: Waiting) {
         self.sent_bytes += request.body.len();
         request.among_bytes = self.sent_bytes;
-        let deadline = Instant::now() + request.patience;
+        let deadline = Instant::now() + request.reply_timeout;
         if self.sent.is_empty() {
             self.alarm.as_mut().reset(deadline);
         }
@@ -275,15 +275,15 @@ where
         let (request, _) = self.sent.pop_front().expect("its answer has just come");
         self.sent_bytes -= request.body.len();
         if let Some((next, _)) = self.sent.front() {
-            self.alarm.as_mut().reset(Instant::now() + next.patience);
+            self.alarm.as_mut().reset(Instant::now() + next.reply_timeout);
         }
         request
     }
 
     fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<Option<Item>> {
         ready!(self.alarm.poll_unpin(cx));
-        let patience = self.take_oldest().patience;
-        Poll::Ready(Some(Err(self.route.late(RPCTypes::AppendEntries, patience))))
+        let reply_timeout = self.take_oldest().reply_timeout;
+        Poll::Ready(Some(Err(self.route.late(RPCTypes::AppendEntries, reply_timeout))))
     }
 }
 

@@ -78,7 +78,7 @@ impl Meta {
     }
 
     /// Applies a decision that [`Meta::allows`].
-    pub(super) fn carry_out(&mut self, decision: &Decision, now: LogTime) {
+    pub(super) fn execute(&mut self, decision: &Decision, now: LogTime) {
         match decision {
             Decision::Begin { request, by, history_max } => {
                 let node = self.begin(request);

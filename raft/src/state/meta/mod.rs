@@ -262,7 +262,7 @@ impl Meta {
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
-            MetaCommand::Decide { decision, .. } => self.carry_out(decision, now),
+            MetaCommand::Decide { decision, .. } => self.execute(decision, now),
         }
     }
 

@@ -25,7 +25,7 @@ fn batches_and_their_answers_keep_their_bytes() {
     let calls = vec![call("SET", vec![text("k"), text("v")]), call("TTL", vec![text("k")])];
     let watched = vec![(key, Revision(7))];
     let batch =
-        Batch { watched, output_bytes_max: 9, looks_max: 5, seed: 3, calls, ..Batch::default() };
+        Batch { watched, output_bytes_max: 9, visits_max: 5, seed: 3, calls, ..Batch::default() };
     let mut out = BytesMut::new();
     batch.put(&mut out);
     assert_eq!(out.len(), batch.encoded_len());
@@ -72,8 +72,8 @@ fn no_batch_adds_more_than_its_upper_bound() {
     let many = (0..6).flat_map(|n| [Bytes::from(format!("{{a}}{n}")), large.clone()]).collect();
     let set = call("SET", vec![text("{a}from"), large.clone()]);
     let run = |calls| {
-        let (output_bytes_max, looks_max) = (1 << 20, 1 << 20);
-        Command::Run(Box::new(Batch { output_bytes_max, looks_max, calls, ..Batch::default() }))
+        let (output_bytes_max, visits_max) = (1 << 20, 1 << 20);
+        Command::Run(Box::new(Batch { output_bytes_max, visits_max, calls, ..Batch::default() }))
     };
     let commands = vec![own, run(vec![set])];
     state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });

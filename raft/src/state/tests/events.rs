@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::data::given::Given;
+use crate::data::context::CallContext;
 use crate::data::keyspace::event::{Effect, Event};
 use crate::data::keyspace::{Changes, Keyspace};
 use crate::state::{State, Stored};
@@ -34,11 +34,11 @@ fn events_skip_rollbacks_and_report_overwritten_expiry() {
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
     let value = Value::try_from(bytes::Bytes::new()).unwrap();
     let (mut keyspace, mut changes) = (Keyspace::default(), Changes::default());
-    let mut edit = keyspace.edit(&mut changes, Given::outside(0));
+    let mut edit = keyspace.edit(&mut changes, CallContext::outside(0));
     edit.put(&key, &value, Some(LogTime(5)));
     assert_eq!(edit.all_or_nothing(|edit| Err::<(), _>(edit.remove(&key))), Err(true));
     keyspace.pass(LogTime(9), 0, &mut changes);
-    keyspace.edit(&mut changes, Given::outside(0)).put(&key, &value, None);
+    keyspace.edit(&mut changes, CallContext::outside(0)).put(&key, &value, None);
     let created = |new_deadline| Effect::Put { created: true, new_deadline };
     let effects: Vec<_> = changes.events.iter().map(|event| event.effect).collect();
     assert_eq!(effects, [created(true), Effect::Expired, created(false)]);

@@ -147,7 +147,7 @@ fn s3_fifo_takes_a_first_expire_for_no_use() {
     let mut uses_after = |name: &str, word: &'static str| {
         let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
         let calls = vec![Call { operation, words: vec!["k".into(), word.into()] }];
-        let batch = Batch { calls, output_bytes_max: 100, looks_max: 100, ..Batch::default() };
+        let batch = Batch { calls, output_bytes_max: 100, visits_max: 100, ..Batch::default() };
         state.apply(&entry(2, Policy::AllKeysS3Fifo, &[], vec![Command::Run(batch.into())]));
         state.keyspace.uses().of(hash(b"k"))
     };

@@ -43,7 +43,7 @@ fn redis(line: &str) -> Command {
     Command::Run(Box::new(Batch {
         calls,
         output_bytes_max: u32::MAX,
-        looks_max: u32::MAX,
+        visits_max: u32::MAX,
         ..Batch::default()
     }))
 }

@@ -85,9 +85,9 @@ fn word(place: &'static str, random: &mut StdRng) -> &'static str {
 fn entry(random: &mut StdRng, stamp: u64, calls: &[Call]) -> Entry {
     let count = random.random_range(0..4);
     let calls = (0..count).filter_map(|_| calls.choose(random).cloned()).collect();
-    let (output_bytes_max, looks_max) = (random.random_range(0..2 << 20), 1_000);
+    let (output_bytes_max, visits_max) = (random.random_range(0..2 << 20), 1_000);
     let batch =
-        Batch { output_bytes_max, looks_max, seed: random.random(), calls, ..Batch::default() };
+        Batch { output_bytes_max, visits_max, seed: random.random(), calls, ..Batch::default() };
     let commands = vec![Command::Run(Box::new(batch))];
     Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }
@@ -115,8 +115,13 @@ fn a_lease_on_a_missing_key_outlives_a_snapshot() {
     let run = |state: &mut State, stamp: u64| {
         let (operation, _) = Operation::named(b"MISSLEASE").expect("it is listed");
         let calls = vec![Call { operation, words: vec!["a".into(), "5000".into()] }];
-        let batch =
-            Batch { output_bytes_max: 1_000, looks_max: 1_000, seed: 0, calls, ..Batch::default() };
+        let batch = Batch {
+            output_bytes_max: 1_000,
+            visits_max: 1_000,
+            seed: 0,
+            calls,
+            ..Batch::default()
+        };
         let commands = vec![Command::Run(Box::new(batch))];
         state.apply(&Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
     };

@@ -12,10 +12,10 @@ use crate::command::codec::tests::any::{
 };
 use crate::command::codec::tests::{key, slots};
 use crate::command::eviction::{Eviction, Policy};
-use crate::command::increment::{Counted, Increment, Life, Uncounted};
+use crate::command::increment::{Counted, Increment, TtlPolicy, Uncounted};
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::command::transaction::{
-    Aborted, Check, Got, Obstacle, Step, StepResult, Test, Transacted, Transaction,
+    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
 };
 use crate::command::{Command, CommandResult, Condition, Entry, Reply};
 use crate::data::keyspace::KEY_OVERHEAD_BYTES;
@@ -124,13 +124,13 @@ impl Plain {
         let now = self.now;
         self.keys.retain(|_, (_, _, deadline)| deadline.is_none_or(|deadline| now < deadline));
         let replies = entry.commands.iter().map(|command| {
-            let result = self.carry_out(command);
+            let result = self.execute(command);
             Reply { result, applied: Revision(self.applied), log_time: LogTime(now) }
         });
         replies.collect()
     }
 
-    fn carry_out(&mut self, command: &Command) -> CommandResult {
+    fn execute(&mut self, command: &Command) -> CommandResult {
         if key_of(command).is_some_and(|key| !self.owns(key)) {
             return CommandResult::WrongShard { epoch: Epoch(self.epoch) };
         }
@@ -193,9 +193,11 @@ impl Plain {
         }
         let created = before.is_none();
         let deadline = match life {
-            Life::OfCreated(ttl) if created => Some(self.now + ttl.0),
-            Life::Renewed(ttl) => Some(self.now + ttl.0),
-            Life::Kept | Life::OfCreated(_) => before.and_then(|(_, _, deadline)| *deadline),
+            TtlPolicy::OfCreated(ttl) if created => Some(self.now + ttl.0),
+            TtlPolicy::Renewed(ttl) => Some(self.now + ttl.0),
+            TtlPolicy::Kept | TtlPolicy::OfCreated(_) => {
+                before.and_then(|(_, _, deadline)| *deadline)
+            }
         };
         self.applied += 1;
         let text = codec::tests::value(&value.to_string());
@@ -245,11 +247,13 @@ impl Plain {
     ) -> Result<StepResult, Obstacle> {
         let key = step.key();
         let result = match step {
-            Step::Get { .. } => StepResult::Got(self.keys.get(key).map(|(value, it, deadline)| {
-                *found_bytes += value.as_bytes().len() as u64;
-                let deadline = deadline.map(LogTime);
-                Got { value: value.clone(), revision: Revision(*it), deadline }
-            })),
+            Step::Get { .. } => {
+                StepResult::FoundItem(self.keys.get(key).map(|(value, it, deadline)| {
+                    *found_bytes += value.as_bytes().len() as u64;
+                    let deadline = deadline.map(LogTime);
+                    FoundItem { value: value.clone(), revision: Revision(*it), deadline }
+                }))
+            }
             Step::Put { value, ttl, .. } => {
                 self.applied += 1;
                 let deadline = ttl.map(|ttl| self.now + ttl.0);

@@ -36,11 +36,11 @@ use goldenscript::{ArgumentConsumer, Block, Context, Runner};
 
 use crate::command::call::{Batch, Call, Output};
 use crate::command::codec::tests::{key, slots, value};
-use crate::command::increment::{Counted, Increment, Life};
+use crate::command::increment::{Counted, Increment, TtlPolicy};
 use crate::command::membership::{Decision, MembershipChange, Request};
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::command::transaction::{
-    Aborted, Check, Got, Step, StepResult, Test, Transacted, Transaction,
+    Aborted, Check, FoundItem, Step, StepResult, Test, Transacted, Transaction,
 };
 use crate::command::{Command, CommandResult, Condition, Entry, Reply};
 use crate::data::collection::{Collection, Content};
@@ -196,12 +196,12 @@ impl Scripted {
             return Ok(format!("refused: {failure}"));
         }
         if spec.writes() {
-            let (output_bytes_max, looks_max, calls) = (64, 16, vec![call]);
-            let batch = Batch { output_bytes_max, looks_max, calls, ..Batch::default() };
+            let (output_bytes_max, visits_max, calls) = (64, 16, vec![call]);
+            let batch = Batch { output_bytes_max, visits_max, calls, ..Batch::default() };
             return self.add(Command::Run(Box::new(batch)), args);
         }
         let now = args.take_key("at").map_or(Ok(self.state.now().0), str::parse)?;
-        Ok(match self.state.read(&[call], LogTime(now), data::given::Given::outside(0)) {
+        Ok(match self.state.read(&[call], LogTime(now), data::context::CallContext::outside(0)) {
             Ok(Ok(outputs)) => outputs.iter().map(show_output).collect(),
             Ok(Err(due)) => format!("due at {due}"),
             Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
@@ -352,9 +352,9 @@ fn parse_increment(args: &mut ArgumentConsumer<'_>) -> Result<Increment, Box<dyn
     let (initial, min, max) = (number("initial")?.unwrap_or(0), number("min")?, number("max")?);
     let mut ttl = |name| args.take_key(name).map(str::parse).transpose();
     let life = match (ttl("ttl")?, ttl("renew")?) {
-        (Some(ms), _) => Life::OfCreated(TtlMs(ms)),
-        (None, Some(ms)) => Life::Renewed(TtlMs(ms)),
-        (None, None) => Life::Kept,
+        (Some(ms), _) => TtlPolicy::OfCreated(TtlMs(ms)),
+        (None, Some(ms)) => TtlPolicy::Renewed(TtlMs(ms)),
+        (None, None) => TtlPolicy::Kept,
     };
     Ok(Increment { key, by, initial, min, max, life })
 }
@@ -387,7 +387,7 @@ fn transaction_of(args: &mut ArgumentConsumer<'_>) -> Result<Transaction, Box<dy
             "put" => Step::Put { key, value: value(next()?), ttl: None },
             "delete" => Step::Delete { key },
             "incr" => {
-                let (by, life) = (next()?.parse()?, Life::Kept);
+                let (by, life) = (next()?.parse()?, TtlPolicy::Kept);
                 Step::Increment(Increment { key, by, initial: 0, min: Some(0), max: None, life })
             }
             other => return Err(format!("unknown step {other}").into()),
@@ -403,8 +403,8 @@ fn transaction_of(args: &mut ArgumentConsumer<'_>) -> Result<Transaction, Box<dy
 
 fn show_step(result: &StepResult) -> String {
     match result {
-        StepResult::Got(None) => "none".into(),
-        StepResult::Got(Some(Got { value, revision, deadline })) => {
+        StepResult::FoundItem(None) => "none".into(),
+        StepResult::FoundItem(Some(FoundItem { value, revision, deadline })) => {
             format!("{value:?} @{revision}{}", show_until(*deadline))
         }
         StepResult::Stored { created: true, .. } => "created".into(),

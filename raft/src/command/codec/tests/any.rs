@@ -37,9 +37,9 @@ pub(crate) fn any_increment(
     let number = || prop_oneof![4 => -5..6_i64, 1 => any::<i64>(), 1 => Just(i64::MAX)];
     let bound = || proptest::option::weighted(0.3, number());
     let life = prop_oneof![
-        3 => Just(Life::Kept),
-        2 => ttls.clone().prop_map(|ms| Life::OfCreated(TtlMs(ms))),
-        2 => ttls.prop_map(|ms| Life::Renewed(TtlMs(ms))),
+        3 => Just(TtlPolicy::Kept),
+        2 => ttls.clone().prop_map(|ms| TtlPolicy::OfCreated(TtlMs(ms))),
+        2 => ttls.prop_map(|ms| TtlPolicy::Renewed(TtlMs(ms))),
     ];
     (keys, number(), number(), bound(), bound(), life).prop_map(
         |(key, by, initial, min, max, life)| Increment { key, by, initial, min, max, life },
@@ -215,10 +215,10 @@ pub(super) fn any_step_result() -> impl Strategy<Value = StepResult> {
     let got = (any_value(), any::<u64>(), deadline());
     let got = got.prop_map(|(value, revision, deadline)| {
         let revision = Revision(revision);
-        StepResult::Got(Some(Got { value, revision, deadline }))
+        StepResult::FoundItem(Some(FoundItem { value, revision, deadline }))
     });
     prop_oneof![
-        Just(StepResult::Got(None)),
+        Just(StepResult::FoundItem(None)),
         got,
         (any::<bool>(), deadline())
             .prop_map(|(created, deadline)| StepResult::Stored { created, deadline }),

@@ -8,11 +8,11 @@ use proptest::prelude::*;
 use self::any::{any_entry, any_reply};
 use super::*;
 use crate::command::eviction::{Eviction, Policy};
-use crate::command::increment::{Counted, Increment, Life, Uncounted};
+use crate::command::increment::{Counted, Increment, TtlPolicy, Uncounted};
 use crate::command::membership::{Decision, Request};
 use crate::command::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::command::transaction::{
-    Aborted, Check, Got, Obstacle, Step, StepResult, Test, Transacted, Transaction,
+    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
 };
 use crate::types::{
     ClusterId, Epoch, GroupId, Key, LogTime, NodeId, OperationId, ReplicaId, Revision, ShardId,
@@ -180,16 +180,16 @@ fn increment_v1() {
         condition: Condition::Present,
     };
     check_command(
-        &increment(None, None, Life::Kept),
+        &increment(None, None, TtlPolicy::Kept),
         "05 02 0001 6b fffffffffffffffe 0000000000000001 00 00 00",
     );
     check_command(
-        &increment(Some(-1), None, Life::OfCreated(TtlMs(3))),
+        &increment(Some(-1), None, TtlPolicy::OfCreated(TtlMs(3))),
         "05 02 0001 6b fffffffffffffffe 0000000000000001 01 ffffffffffffffff 00
          01 0000000000000003",
     );
     check_command(
-        &increment(None, Some(4), Life::Renewed(TtlMs(3))),
+        &increment(None, Some(4), TtlPolicy::Renewed(TtlMs(3))),
         "05 02 0001 6b fffffffffffffffe 0000000000000001 00 01 0000000000000004
          02 0000000000000003",
     );
@@ -199,7 +199,7 @@ fn increment_v1() {
 fn transaction_v1() {
     let check = |test| Check { key: key("k"), test };
     let increment =
-        Increment { key: key("k"), by: 1, initial: 0, min: None, max: None, life: Life::Kept };
+        Increment { key: key("k"), by: 1, initial: 0, min: None, max: None, life: TtlPolicy::Kept };
     let transaction = Transaction {
         checks: vec![
             check(Test::Absent),
@@ -299,10 +299,10 @@ fn replies_v1() {
     check_reply(CommandResult::Uncounted(past), "08 02 0000000000000004");
     let overflow = Uncounted::Overflow { current };
     check_reply(CommandResult::Uncounted(overflow), "08 03 0000000000000004");
-    let got = Got { value: value("v"), revision: Revision(4), deadline };
+    let got = FoundItem { value: value("v"), revision: Revision(4), deadline };
     let results = vec![
-        StepResult::Got(Some(got)),
-        StepResult::Got(None),
+        StepResult::FoundItem(Some(got)),
+        StepResult::FoundItem(None),
         StepResult::Stored { created: true, deadline: None },
         StepResult::Deleted { existed: true },
         StepResult::Counted(counted),

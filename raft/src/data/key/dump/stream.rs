@@ -132,8 +132,8 @@ fn take_group(stream: &mut Stream, kind: u8, input: &mut &[u8]) -> Option<()> {
         for _ in 0..length(input)? {
             let id = raw_id(input)?;
             let at = given.binary_search_by_key(&id, |(id, _, _)| *id).ok()?;
-            let (_, given, times) = given[at];
-            stream.give(group, id, Pending { consumer, given, times });
+            let (_, delivered_at, times) = given[at];
+            stream.give(group, id, Pending { consumer, delivered_at, times });
         }
     }
     Some(())
@@ -166,7 +166,7 @@ fn put_members(out: &mut Vec<u8>, stream: &Stream, group: Group) {
     put_length(out, pending.len() as u64);
     for (id, pending) in pending {
         out.put_slice(&id.to_bytes());
-        out.put_u64_le(pending.given.0);
+        out.put_u64_le(pending.delivered_at.0);
         put_length(out, pending.times);
     }
     let consumers = stream.consumers(group);

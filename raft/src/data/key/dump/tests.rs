@@ -107,7 +107,7 @@ fn stream(entries: &[Vec<Vec<u8>>]) -> Collection {
         let id = Id::new(n, 1_000 - n);
         stream.add(id, &fields);
         if n % 3 == 0 {
-            stream.give(group, id, Pending { consumer, given: LogTime(n << 40), times: n });
+            stream.give(group, id, Pending { consumer, delivered_at: LogTime(n << 40), times: n });
         }
     }
     stream.into()

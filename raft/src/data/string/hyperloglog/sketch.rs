@@ -226,7 +226,7 @@ fn murmur64a(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::given::Chance;
+    use crate::data::context::SeededRng;
 
     fn sketch(numbers: std::ops::Range<u32>) -> Sketch {
         let mut sketch = Sketch::default();
@@ -269,15 +269,15 @@ mod tests {
 
     #[test]
     fn damaged_sketches_are_used_or_refused() {
-        let (mut chance, mut used) = (Chance::new(1), 0);
+        let (mut rng, mut used) = (SeededRng::new(1), 0);
         for (elements, rounds) in [(0, 500), (20, 3_000), (5_000, 20)] {
             let whole = sketch(0..elements).encode();
             for _ in 0..rounds {
                 let mut value = whole.clone();
-                for _ in 0..=chance.below(3) {
-                    value[chance.below(whole.len())] = chance.draw().to_le_bytes()[0];
+                for _ in 0..=rng.below(3) {
+                    value[rng.below(whole.len())] = rng.draw().to_le_bytes()[0];
                 }
-                value.resize(whole.len() + 1 - chance.below(3), 0x83);
+                value.resize(whole.len() + 1 - rng.below(3), 0x83);
                 let Ok(mut sketch) = Sketch::decode(&value) else { continue };
                 sketch.add(b"more");
                 let count = sketch.estimate();

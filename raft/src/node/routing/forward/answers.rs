@@ -12,7 +12,7 @@ use crate::command::call::OUTPUTS;
 use crate::data::collection::{Collection, Content, Form, Kind};
 use crate::limits;
 use crate::node::api::{Bound, Refusal, UnknownOutcome, WriteResult};
-use crate::shard::scan::{Listed, Scan, Stretch};
+use crate::shard::scan::{Listed, Scan, ScanPage};
 use crate::types::TtlMs;
 
 /// The time that a key has left. Unlike a time to live in a command, it is not checked.
@@ -74,14 +74,14 @@ const VALUE: u8 = 1;
 const COLLECTION: u8 = 2;
 
 layout!(struct Scan { from: Bytes16, prefix: Bytes16, keys_max, bytes_max, values });
-layout!(struct Stretch { upto: Optional(Bytes16), applied, log_time, epoch, keys: LIST32 });
+layout!(struct ScanPage { upto: Optional(Bytes16), applied, log_time, epoch, keys: LIST32 });
 
 /// Reads a scan and checks its bounds.
 pub(super) fn get_scan(input: &mut impl Source) -> Result<Scan, DecodeError> {
     let scan: Scan = input.read()?;
     let fits = |max: u32, bound: usize| usize::try_from(max).is_ok_and(|max| max <= bound);
     if !fits(scan.keys_max, limits::PAGE_KEYS_MAX)
-        || !fits(scan.bytes_max, limits::STRETCH_BYTES_MAX)
+        || !fits(scan.bytes_max, limits::SCAN_PAGE_BYTES_MAX)
     {
         return Err(DecodeError::OutOfBounds { what: "bound of a scan" });
     }

@@ -254,7 +254,7 @@ mod tests {
     use crate::data::zset::SortedSet;
     use crate::node::api::Kind;
     use crate::node::api::{Bound, Consistency, Guarantee, Refusal, UnknownOutcome, WriteResult};
-    use crate::shard::scan::{Listed, Scan, Stretch};
+    use crate::shard::scan::{Listed, Scan, ScanPage};
     use crate::types::{Epoch, LogTime, ReplicaId, Revision, ShardId, Term, TtlMs};
 
     fn facts() -> Facts {
@@ -292,7 +292,7 @@ mod tests {
             WriteResult::Transacted(Box::new(Transacted {
                 succeeded: true,
                 changed: false,
-                results: vec![StepResult::Got(None), StepResult::Deleted { existed: false }],
+                results: vec![StepResult::FoundItem(None), StepResult::Deleted { existed: false }],
             })),
             WriteResult::Aborted(Aborted {
                 succeeded: false,
@@ -323,7 +323,7 @@ mod tests {
 
     fn scanned(guarantee: Guarantee, upto: Option<Bytes>, keys: Vec<Listed>) -> Verdict {
         let (applied, log_time, epoch) = (Revision(3), LogTime(4), Epoch(5));
-        let stretch = Stretch { keys, upto, applied, log_time, epoch };
+        let stretch = ScanPage { keys, upto, applied, log_time, epoch };
         Verdict::Answered(Answer::Scanned(Box::new(Scanned { facts: facts(), guarantee, stretch })))
     }
 

@@ -448,9 +448,9 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
         let draw = async |count: usize| run("SRANDMEMBER", format!("-{count}")).await;
         let drawn = |count| Ok(Output::List(vec![Output::Bytes("m".into()); count]));
         assert_eq!(run("SADD", "m".into()).await, Ok(Output::Integer(1)));
-        let (short, long) = (limits::QUICK_LOOKS_MAX, limits::QUICK_LOOKS_MAX + 1);
+        let (short, long) = (limits::QUICK_VISITS_MAX, limits::QUICK_VISITS_MAX + 1);
         assert_eq!(draw(long).await, drawn(long));
-        let too_long = draw(limits::LOOKS_MAX + 1).await;
+        let too_long = draw(limits::VISITS_MAX + 1).await;
         assert!(matches!(too_long, Ok(Output::Failed(why)) if why.contains("too many items")));
 
         // Few items, and many bytes.

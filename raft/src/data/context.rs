@@ -11,16 +11,16 @@ use crate::data::Failure;
 use crate::limits;
 
 /// The error for a call that would exceed its item budget.
-pub(super) const TOO_MANY_LOOKS: &str =
+pub(super) const TOO_MANY_VISITS: &str =
     "ERR this command would look at too many items at once; nothing was changed";
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Given {
+pub struct CallContext {
     /// Most bytes of its reply.
     pub answer_bytes_max: usize,
     /// Most collection items that it may visit.
-    pub looks_max: usize,
+    pub visits_max: usize,
     /// Most bytes of a reply that it may build before it counts as having looked at too much. Only reads outside the
     /// log have this bound.
     pub built_bytes_max: usize,
@@ -28,45 +28,45 @@ pub struct Given {
     pub seed: u64,
 }
 
-impl Given {
+impl CallContext {
     /// Returns the inputs of a call that is not from the log.
     pub fn outside(seed: u64) -> Self {
-        let (answer_bytes_max, looks_max) = (limits::ANSWER_BYTES_MAX, limits::LOOKS_MAX);
-        Self { answer_bytes_max, looks_max, built_bytes_max: usize::MAX, seed }
+        let (answer_bytes_max, visits_max) = (limits::ANSWER_BYTES_MAX, limits::VISITS_MAX);
+        Self { answer_bytes_max, visits_max, built_bytes_max: usize::MAX, seed }
     }
 
     /// Returns the same for a read that holds up other clients while it runs.
     pub fn quick(self) -> Self {
         Self {
-            looks_max: limits::QUICK_LOOKS_MAX,
+            visits_max: limits::QUICK_VISITS_MAX,
             built_bytes_max: limits::QUICK_BYTES_MAX,
             ..self
         }
     }
 
     /// Returns the room that its reply has.
-    pub(super) fn room(self) -> Room {
-        Room { left: self.answer_bytes_max, left_to_build: self.built_bytes_max }
+    pub(super) fn room(self) -> ReplyBudget {
+        ReplyBudget { left: self.answer_bytes_max, left_to_build: self.built_bytes_max }
     }
 
     /// Returns the inputs stored in an entry.
     pub fn by(batch: &Batch) -> Self {
         let answer_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
-        let looks_max = usize::try_from(batch.looks_max).unwrap_or(usize::MAX);
-        Self { answer_bytes_max, looks_max, built_bytes_max: usize::MAX, seed: batch.seed }
+        let visits_max = usize::try_from(batch.visits_max).unwrap_or(usize::MAX);
+        Self { answer_bytes_max, visits_max, built_bytes_max: usize::MAX, seed: batch.seed }
     }
 
     /// Returns the next call's inputs, with this much reply budget left.
     pub fn next(self, answer_bytes_max: usize) -> Self {
-        Self { answer_bytes_max, seed: Chance::new(self.seed).draw(), ..self }
+        Self { answer_bytes_max, seed: SeededRng::new(self.seed).draw(), ..self }
     }
 }
 
 /// A deterministic pseudorandom generator (SplitMix64).
 #[derive(Clone, Copy, Debug)]
-pub struct Chance(u64);
+pub struct SeededRng(u64);
 
-impl Chance {
+impl SeededRng {
     /// Begins with a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -93,11 +93,11 @@ impl Chance {
         &mut self,
         count: i64,
         len: usize,
-        mut looks: Looks<'_>,
+        mut visits: VisitBudget<'_>,
     ) -> Result<Vec<usize>, Failure> {
         let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
         let wanted = if count < 0 && 0 < len { wanted } else { wanted.min(len) };
-        looks.take(wanted)?;
+        visits.take(wanted)?;
         Ok(match count {
             ..0 => (0..wanted).map(|_| self.below(len)).collect(),
             _ => self.several(wanted, len),
@@ -120,16 +120,16 @@ impl Chance {
 
 /// A call's remaining budget of collection items to visit.
 #[derive(Clone, Copy, Debug)]
-pub struct Looks<'a> {
+pub struct VisitBudget<'a> {
     pub(super) left: usize,
     /// Counts the items visited, for a read.
     pub(super) taken: Option<&'a Cell<usize>>,
 }
 
-impl Looks<'_> {
+impl VisitBudget<'_> {
     /// Charges `count` items.
     pub fn take(&mut self, count: usize) -> Result<(), Failure> {
-        self.left = self.left.checked_sub(count).ok_or(TOO_MANY_LOOKS)?;
+        self.left = self.left.checked_sub(count).ok_or(TOO_MANY_VISITS)?;
         if let Some(taken) = self.taken {
             taken.set(taken.get() + count);
         }
@@ -139,12 +139,12 @@ impl Looks<'_> {
 
 /// A reply's remaining byte budget.
 #[derive(Clone, Copy, Debug)]
-pub struct Room {
+pub struct ReplyBudget {
     left: usize,
     left_to_build: usize,
 }
 
-impl Room {
+impl ReplyBudget {
     /// Charges a part of the reply. If it does not fit, the error suggests `instead`.
     pub fn take(&mut self, part: Output, instead: &str) -> Result<Output, Failure> {
         self.claim(part.bytes(), instead)?;
@@ -155,7 +155,7 @@ impl Room {
     pub fn claim(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
         let too_large = || Failure(format!("ERR the answer would be too large; {instead}").into());
         self.left = self.left.checked_sub(bytes).ok_or_else(too_large)?;
-        self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(TOO_MANY_LOOKS)?;
+        self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(TOO_MANY_VISITS)?;
         Ok(())
     }
 
@@ -172,12 +172,12 @@ mod tests {
     /// Entries in logs were applied with these numbers.
     #[test]
     fn a_seed_draws_the_same_numbers_for_ever() {
-        let mut chance = Chance::new(7);
-        assert_eq!([chance.draw(), chance.draw()], [0x63cb_e1e4_5932_0dd7, 0x044c_3cd7_f43c_661c]);
-        assert_eq!(chance.several(3, 3), [0, 1, 2]);
-        assert_eq!(chance.several(4, 1_000).len(), 4);
+        let mut rng = SeededRng::new(7);
+        assert_eq!([rng.draw(), rng.draw()], [0x63cb_e1e4_5932_0dd7, 0x044c_3cd7_f43c_661c]);
+        assert_eq!(rng.several(3, 3), [0, 1, 2]);
+        assert_eq!(rng.several(4, 1_000).len(), 4);
         let mut met = [false; 5];
-        (0..200).for_each(|_| met[chance.below(5)] = true);
+        (0..200).for_each(|_| met[rng.below(5)] = true);
         assert_eq!(met, [true; 5]);
     }
 }
