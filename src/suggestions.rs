@@ -123,7 +123,7 @@ fn hide_hidden_commands(error: &mut clap::Error) {
 mod tests {
     use super::*;
 
-    fn messages_ready(typed: &str) -> String {
+    fn suggestion(typed: &str) -> String {
         let words: Vec<_> = typed.split(' ').map(str::to_owned).collect();
         let error = command_line().try_get_matches_from(&words).expect_err("a guess");
         let error = guided(error, &words);
@@ -133,7 +133,7 @@ mod tests {
 
     #[track_caller]
     fn check(typed: &str, tip: &str) {
-        let text = messages_ready(typed);
+        let text = suggestion(typed);
         let tips: Vec<_> =
             text.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
         assert_eq!(tips, [format!("here it is `{tip}`")], "{text}");
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn hidden_commands_are_not_suggested() {
         for typed in ["steadfast scratch", "steadfast dev-scrach", "steadfast -v"] {
-            let text = messages_ready(typed);
+            let text = suggestion(typed);
             assert!(!text.contains("dev-scratch"), "{text}");
         }
     }

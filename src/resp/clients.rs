@@ -57,7 +57,7 @@ pub(super) struct Client {
     named: Mutex<Named>,
     must_leave: AtomicBool,
     is_cut: AtomicBool,
-    messages_ready: Notify,
+    wakeup: Notify,
 }
 
 /// A client's self-reported details and last command.
@@ -113,7 +113,7 @@ impl Clients {
             named: Mutex::default(),
             must_leave: AtomicBool::new(false),
             is_cut: AtomicBool::new(false),
-            messages_ready: Notify::new(),
+            wakeup: Notify::new(),
         });
         self.connected().insert(client.number, Arc::clone(&client));
         client
@@ -148,7 +148,7 @@ impl Clients {
     pub(super) fn dismiss(&self) {
         for client in self.connected().values() {
             client.must_leave.store(true, Relaxed);
-            client.messages_ready.notify_one();
+            client.wakeup.notify_one();
         }
     }
 
@@ -320,7 +320,7 @@ impl Client {
     /// Closes its connection, even if it is waiting.
     pub(super) fn cut(&self) {
         self.is_cut.store(true, Relaxed);
-        self.messages_ready.notify_one();
+        self.wakeup.notify_one();
     }
 
     fn is_cut(&self) -> bool {
@@ -335,14 +335,14 @@ impl Client {
     /// Waits until its connection must close while idle.
     pub(super) async fn must_leave(&self) {
         while !self.is_cut() && !self.is_dismissed() {
-            self.messages_ready.notified().await;
+            self.wakeup.notified().await;
         }
     }
 
     /// Waits until its connection must close mid-request.
     pub(super) async fn cut_off(&self) {
         while !self.is_cut() {
-            self.messages_ready.notified().await;
+            self.wakeup.notified().await;
         }
     }
 
@@ -368,7 +368,7 @@ impl Client {
             if let Wait::Ended(answer) = self.named().wait.clone() {
                 return Ok(answer);
             }
-            self.messages_ready.notified().await;
+            self.wakeup.notified().await;
         }
     }
 
@@ -378,7 +378,7 @@ impl Client {
         let waits = named.wait == Wait::Waits;
         if waits {
             named.wait = Wait::Ended(answer);
-            self.messages_ready.notify_one();
+            self.wakeup.notify_one();
         }
         waits
     }

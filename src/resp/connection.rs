@@ -110,9 +110,9 @@ where
             before(deadline, wire.send(0)).await?;
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
-            let messages_ready = session.write_replies(wire);
+            let has_messages = session.write_replies(wire);
             wire.held.receive(parser.holds()).await?;
-            before(deadline, wire.read(parser.lacks(), session.messages_ready(messages_ready)))
+            before(deadline, wire.read(parser.lacks(), session.messages_ready(has_messages)))
                 .await?;
         }
     }

@@ -103,10 +103,10 @@ impl Subscriptions {
         // Messages published earlier precede the reply.
         let mut before = self.subscriber.as_ref().map_or(0, Subscriber::waiting);
         while 0 < before {
-            let messages_ready = self.write_replies(&mut wire.answers, protocol);
+            let written = self.write_replies(&mut wire.answers, protocol);
             wire.send(0).await?;
             // A dropped subscriber has nothing left.
-            before = if messages_ready == 0 { 0 } else { before.saturating_sub(messages_ready) };
+            before = if written == 0 { 0 } else { before.saturating_sub(written) };
         }
         let mut names = names.to_vec();
         if adds {

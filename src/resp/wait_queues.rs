@@ -100,7 +100,7 @@ pub(super) struct Place {
     port: Arc<Port>,
     number: u64,
     awaited: Vec<Awaited>,
-    messages_ready: Arc<Notify>,
+    wakeup: Arc<Notify>,
 }
 
 impl WaitQueues {
@@ -125,7 +125,7 @@ impl WaitQueues {
         let mut all = self.all();
         let All { lines, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = lines.get_mut(awaited) else { return };
-        for (number, messages_ready) in &line.waiting {
+        for (number, wakeup) in &line.waiting {
             if items <= line.trying {
                 break;
             }
@@ -135,7 +135,7 @@ impl WaitQueues {
                 if !busy.contains(number) {
                     line.starting.insert(*number);
                 }
-                messages_ready.notify_one();
+                wakeup.notify_one();
                 *turns_given += 1;
             }
         }
@@ -185,7 +185,7 @@ impl Place {
         all.last += 1;
         all.clients += 1;
         all.places += wait.awaited.len();
-        let (number, messages_ready) = (all.last, Arc::new(Notify::new()));
+        let (number, wakeup) = (all.last, Arc::new(Notify::new()));
         let awaited = wait.awaited.clone();
         for awaited in &awaited {
             let line = all.lines.entry(awaited.clone()).or_insert_with(|| {
@@ -197,16 +197,16 @@ impl Place {
             if !line.waiting.is_empty() {
                 line.look.notify_one();
             }
-            line.waiting.insert(number, Arc::clone(&messages_ready));
+            line.waiting.insert(number, Arc::clone(&wakeup));
         }
         drop(all);
-        Ok(Self { port: Arc::clone(port), number, awaited, messages_ready })
+        Ok(Self { port: Arc::clone(port), number, awaited, wakeup })
     }
 
     /// Waits for a turn, and returns the key that has something.
     pub(super) async fn turn(&self) -> Bytes {
         while !self.port.lines.all().turns.contains_key(&self.number) {
-            self.messages_ready.notified().await;
+            self.wakeup.notified().await;
         }
         // Let the runtime poll the socket first, so that a disconnected client pops nothing.
         yield_now().await;
@@ -215,7 +215,7 @@ impl Place {
             if let Some(key) = key {
                 return key;
             }
-            self.messages_ready.notified().await;
+            self.wakeup.notified().await;
         }
     }
 

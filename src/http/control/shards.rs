@@ -157,7 +157,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(3);
 
-    fn messages_ready(problem: &Problem) -> (u16, &str) {
+    fn status_and_code(problem: &Problem) -> (u16, &str) {
         assert!(problem.hint.is_some(), "{problem:?}");
         (problem.status, &problem.code)
     }
@@ -187,7 +187,7 @@ mod tests {
             (Refusal::JustStarted, "just-started"),
         ] {
             let problem = refused(why);
-            assert_eq!(messages_ready(&problem), (409, code));
+            assert_eq!(status_and_code(&problem), (409, code));
             assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Never));
         }
         let detail = refused(Refusal::NotVoter { voters: vec![NodeId(1), NodeId(2)] }).detail;
@@ -199,15 +199,15 @@ mod tests {
     #[test]
     fn other_failures_report_the_resulting_state() {
         let unknown = transfer_error(&TransferError::NoShard { shard: SHARD });
-        assert_eq!(messages_ready(&unknown), (404, "no-such-shard"));
+        assert_eq!(status_and_code(&unknown), (404, "no-such-shard"));
         let unknown = transfer_error(&TransferError::NoNode { node: NodeId(9) });
-        assert_eq!(messages_ready(&unknown), (404, "no-such-node"));
+        assert_eq!(status_and_code(&unknown), (404, "no-such-node"));
         let none = transfer_error(&TransferError::NoLeader { shard: SHARD, waited_ms: 9 });
-        assert_eq!((messages_ready(&none), none.retry), ((503, "no-leader"), Retry::Safe));
+        assert_eq!((status_and_code(&none), none.retry), ((503, "no-leader"), Retry::Safe));
         for (leader, says) in [(Some(NodeId(1)), "node 1 leads"), (None, "not known")] {
             let error = TransferError::TimedOut { shard: SHARD, node: NodeId(2), leader };
             let problem = transfer_error(&error);
-            assert_eq!(messages_ready(&problem), (504, "transfer-unfinished"));
+            assert_eq!(status_and_code(&problem), (504, "transfer-unfinished"));
             assert_eq!((problem.outcome, problem.retry), (Outcome::Unknown, Retry::Safe));
             assert!(problem.detail.contains(says), "{}", problem.detail);
         }
@@ -220,7 +220,7 @@ mod tests {
             (SnapshotFailure::Waiting { shard }, (504, "snapshot-waiting")),
             (SnapshotFailure::Unfinished { shard }, (504, "snapshot-unfinished")),
         ] {
-            assert_eq!(messages_ready(&snapshot_error(&error)), expected);
+            assert_eq!(status_and_code(&snapshot_error(&error)), expected);
         }
     }
 }

@@ -260,7 +260,7 @@ mod tests {
     }
 
     /// n2's own status.
-    fn messages_ready() -> NodeFacts {
+    fn reported() -> NodeFacts {
         let leader = leader();
         let follower = ReplicaFacts { role: Role::Follower, leads: false, ..leader.clone() };
         NodeFacts {
@@ -301,7 +301,7 @@ mod tests {
             nodes: vec![heard, never],
             shards: Vec::new(),
         };
-        let told = messages_ready();
+        let told = reported();
         let untold = NodeFacts {
             node: NodeId(3),
             zone: String::new(),
