@@ -276,7 +276,7 @@ impl InboundConnection<'_> {
                 _now = tick.tick() => self.check_silence()?,
                 () = told(&mut self.closing), if self.hearing == Receiving::Open => self.go_away(),
                 written = self.outgoing.flush(writer), if !self.outgoing.is_empty() => written?,
-                Some(done) = self.running.next() => {
+                Some(done) = self.running.next(), if self.takes_responses() => {
                     // Other responses are often almost ready, and one write costs the same for all.
                     tokio::task::yield_now().await;
                     self.finish(done);
@@ -291,6 +291,12 @@ impl InboundConnection<'_> {
         self.running.len() < limits::FRAMES_INFLIGHT_MAX
             && self.running_bytes < limits::SEND_QUEUE_BYTES_MAX
             && self.outgoing.bytes() < limits::SEND_QUEUE_BYTES_MAX
+    }
+
+    /// Whether requests in progress may go on. A small request can have a large response, which takes no memory until
+    /// it is built, and then delays every acknowledgement behind it.
+    fn takes_responses(&self) -> bool {
+        self.outgoing.bytes() < limits::RESPONSES_QUEUED_BYTES_MAX
     }
 
     /// Asks the peer to stop sending requests.
@@ -381,6 +387,9 @@ impl InboundConnection<'_> {
         while let Some(done) = next {
             self.running_bytes -= done.bytes;
             self.push(done.group, done.correlation, done.answer);
+            if !self.takes_responses() {
+                return;
+            }
             next = self.running.next().now_or_never().flatten();
         }
     }

@@ -136,6 +136,11 @@ fn callbacks(
                 match &incoming.body[..] {
                     b"never" => std::future::pending().await,
                     b"slow" => sleep(Duration::from_secs(1)).await,
+                    b"large" => {
+                        sleep(Duration::from_secs(1)).await;
+                        asked.lock().unwrap().push("built".into());
+                        return Ok(vec![0; 1 << 20].into());
+                    }
                     b"no" => return Err(Refused::new(Reason::NotNow, "not now")),
                     _ => {}
                 }

@@ -122,6 +122,25 @@ async fn a_short_cut_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn large_responses_are_built_only_as_they_can_be_sent() {
+    with_seed(6, async {
+        let fabric = Fabric::new(6);
+        let [a, b] = pair(&fabric).await;
+        let waiting: Vec<_> = (0..24).map(|_| a.request(2, "large").unwrap()).collect();
+        sleep(Duration::from_millis(500)).await;
+        fabric.partition("h1", "h2");
+        sleep(Duration::from_secs(1)).await;
+        let built = b.asked().iter().filter(|body| *body == "built").count();
+        assert!((1..12).contains(&built), "{built}");
+        fabric.heal_all();
+        for response in waiting {
+            assert_eq!(response.await.unwrap().len(), 1 << 20);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn too_much_at_once_is_not_sent() {
     with_seed(7, async {
         let fabric = Fabric::new(7);
