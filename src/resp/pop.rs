@@ -98,16 +98,23 @@ impl Pop {
             return Ok(());
         }
         let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-        let known = self.port.node.run(&mut calls, Consistency::Linearizable, deadline).await?;
-        for (place, known) in places.into_iter().zip(known.outputs.unwrap_or_default()) {
-            let parts = if let Output::Map(parts) = known { parts } else { Vec::new() };
-            let is_last = |name: &Output| *name == Output::Bytes("last-generated-id".into());
-            let last = parts.into_iter().find(|(name, _)| is_last(name));
-            self.call.words[place] = match last {
-                Some((_, Output::Bytes(id))) => id,
-                // There is no such stream yet.
-                Some(_) | None => "0-0".into(),
-            };
+        let mut places = places.into_iter();
+        // Large replies come a few at a time.
+        while !calls.is_empty() {
+            let answer =
+                self.port.node.run(&mut calls, Consistency::Linearizable, deadline).await?;
+            let infos = answer.outputs.expect("a read watches no keys");
+            calls.drain(..infos.len());
+            for (info, place) in infos.into_iter().zip(&mut places) {
+                let parts = if let Output::Map(parts) = info { parts } else { Vec::new() };
+                let is_last = |name: &Output| *name == Output::Bytes("last-generated-id".into());
+                let last = parts.into_iter().find(|(name, _)| is_last(name));
+                self.call.words[place] = match last {
+                    Some((_, Output::Bytes(id))) => id,
+                    // There is no such stream yet.
+                    Some(_) | None => "0-0".into(),
+                };
+            }
         }
         self.wait = self.call.wait().expect("it waited before");
         Ok(())

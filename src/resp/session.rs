@@ -8,7 +8,7 @@ use bytes::Bytes;
 use steadfast_raft::command::call::{Call, Output};
 use steadfast_raft::data::args::{Arity, NOT_AN_INTEGER, integer};
 use steadfast_raft::data::wait::Wait;
-use steadfast_raft::data::{self, Failure, Keys, Operation};
+use steadfast_raft::data::{Failure, Keys, Operation};
 use steadfast_raft::limits;
 use steadfast_raft::node::api::Consistency;
 use steadfast_raft::node::call::CROSSSLOT;
@@ -401,8 +401,13 @@ impl Session {
 
     async fn answer(&mut self, name: &str, words: &[Bytes]) -> Output {
         let answered = self.immediate(name, &words[1..], words).await;
-        let subcommand = || about::subcommand(name, words.get(1)?);
-        answered.or_else(|why| subcommand().unwrap_or(Err(why))).unwrap_or_else(Output::from)
+        let explained = answered.or_else(|why| {
+            let is_vague =
+                why.0.starts_with("ERR unknown subcommand") || why.0 == about::SYNTAX_ERROR;
+            let word = words.get(1).filter(|_| is_vague);
+            word.and_then(|word| about::subcommand(name, word)).unwrap_or(Err(why))
+        });
+        explained.unwrap_or_else(Output::from)
     }
 
     async fn immediate(
@@ -615,7 +620,7 @@ impl Session {
         let parse = || self.port.node.parse(&words[0], words[1..].to_vec());
         let call = (!is_for_later(words)).then(parse);
         // The connection answers such a command, too: with its error.
-        let call = call.filter(|call| call.is_ok() || !fails_at_exec(words));
+        let call = call.filter(|call| !call.as_ref().is_err_and(|why| fails_at_exec(words, why)));
         let own = call.is_none().then(|| words.to_vec());
         let call = call.transpose().map_err(|why| match Operation::named(&words[0]) {
             Some(_) => why,
@@ -731,17 +736,26 @@ fn is_flush_mode(options: &[Bytes]) -> bool {
     }
 }
 
-/// Whether Redis would queue a command in a transaction, and find its fault only at `EXEC`: it has the right number of
-/// words, and is within the limits that Redis lacks.
-fn fails_at_exec(words: &[Bytes]) -> bool {
-    let (name, words) = (&words[0], words[1..].to_vec());
-    Operation::named(name).is_some_and(|(number, operation)| {
-        operation.keys != Keys::NONE
-            && Arity::of(operation.words).allows(words.len())
-            && words.len() <= limits::CALL_WORDS_MAX
-            && operation.keys(&words).all(|key| Key::try_from(key.clone()).is_ok())
-            && data::check(&Call { operation: number, words }).is_err()
-    })
+/// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
+/// here, as for a limit, must abort the transaction instead: its client counts on all of it.
+fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
+    const ALSO_IN_REDIS: [&str; 10] = [
+        "ERR syntax error",
+        "ERR value is not",
+        "ERR value is out of range",
+        "ERR invalid expire time",
+        "ERR wrong number of arguments",
+        "ERR timeout is",
+        "ERR min or max",
+        "ERR Number of keys",
+        "ERR Unsupported option",
+        "ERR Invalid stream ID",
+    ];
+    let has_arity = |(_, operation): (u16, &Operation)| {
+        operation.keys != Keys::NONE && Arity::of(operation.words).allows(words.len() - 1)
+    };
+    Operation::named(&words[0]).is_some_and(has_arity)
+        && ALSO_IN_REDIS.iter().any(|start| why.starts_with(start))
 }
 
 fn is_switch(word: &Bytes) -> bool {

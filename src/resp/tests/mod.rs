@@ -227,9 +227,12 @@ fn a_bad_argument_fails_alone_in_a_transaction() {
         let replies = client.ask("MULTI\r\nSET a 1\r\nINCRBY a x\r\nGET a\r\nEXEC").await;
         let executed = "*3 +OK -ERR value is not an integer or out of range $1 1";
         assert_eq!(replies, format!("+OK +QUEUED +QUEUED +QUEUED {executed}"));
-        // Redis would store this key: half of the transaction must not be applied instead.
-        let long = format!("MULTI\r\nSET a 2\r\nSET {} 2\r\nEXEC\r\nGET a", "k".repeat(2_000));
-        assert!(client.ask(&long).await.ends_with("previous errors. $1 1"));
+        // Redis would run these: half of the transaction must not be applied instead.
+        for over_limit in [&format!("SET {} 2", "k".repeat(2_000)), "SETBIT a 10000000 1"] {
+            let replies =
+                client.ask(&format!("MULTI\r\nDEL a\r\n{over_limit}\r\nEXEC\r\nGET a")).await;
+            assert!(replies.ends_with("previous errors. $1 1"), "{replies}");
+        }
     });
 }
 

@@ -84,6 +84,18 @@ fn who_reads_a_stream_waits_for_new_entries() {
 }
 
 #[test]
+fn a_reader_waits_for_all_streams_though_one_is_large() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        let add = "EVAL \"return redis.call('xadd', 'large', '1-0', 'f', ('v'):rep(200000))\" 0";
+        assert_eq!(client.ask(add).await, "$3 1-0");
+        let mut reader = waiting(&port, "XREAD BLOCK 9000 STREAMS large s $ $").await;
+        assert_eq!(client.ask("XADD s 2-0 f new").await, "$3 2-0");
+        reader.takes(b"*1\r\n*2\r\n$1\r\ns\r\n").await;
+    });
+}
+
+#[test]
 fn a_consumer_stops_waiting_when_its_stream_is_replaced() {
     with_port(1, async |port| {
         let mut client = Client::connect(&port);
