@@ -45,7 +45,7 @@ pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
 pub const SCRIPT_ANSWERS_BYTES_MAX: usize = 64 << 20;
 /// Longest time that a script runs.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
-/// Longest time that writes to a shard wait for a script that is not known to end.
+/// Longest time that writes to a shard wait for each script that is not known to end.
 pub const SCRIPT_BRIEF_TIME_MAX: Duration = Duration::from_millis(20);
 /// Time after which no further script of an entry begins.
 pub const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(2);
@@ -162,6 +162,8 @@ pub const APPEND_BYTES_MAX: usize = 256 << 10;
 pub const FRAMES_INFLIGHT_MAX: usize = 4_096;
 /// Most bytes that wait to be sent on one connection.
 pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
+/// Bytes of unsent responses to a peer past which no more are built for its requests in progress.
+pub const RESPONSES_QUEUED_BYTES_MAX: usize = 4 << 20;
 /// How long a handshake may take.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Most accepted peer connections that have not completed their handshake.

@@ -132,7 +132,7 @@ pub fn random(
         };
         let left = names.left(view.visits())?;
         let len = left.as_ref().map_or(names.stored().len(), Vec::len);
-        let drawn = view.rng().items(count.unwrap_or(1), len, view.visits())?;
+        let drawn = view.seeded_random().items(count.unwrap_or(1), len, view.visits())?;
         let pairs = drawn.into_iter().filter_map(|at| match &left {
             None => names.stored().at(at),
             Some(left) => left.get(at).copied(),

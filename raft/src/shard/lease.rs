@@ -25,7 +25,8 @@
 //! 6. *An acknowledgement counts for the message that it answers.* openraft's clock may run ahead of
 //!    that, so ours must agree: see [`super::network::AckTimes`].
 //!
-//! If any of these does not hold, the read falls back to a full quorum check.
+//! Where the lease cannot be established, the read falls back to a full quorum check. Drift beyond 2 and hidden pauses
+//! go undetected.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

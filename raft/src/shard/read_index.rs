@@ -12,7 +12,7 @@
 //! never join one already in flight ([`mod@super::shared_answer`]). The leader runs a quorum check after
 //! receiving it ([`super::confirm`]), so its state then reflects every write acknowledged earlier, by any
 //! leader. The index is that state's position. Anything applied anywhere is committed, and a committed index has
-//! exactly one entry, so any state at that index reflects those writes too. Slot ownership is part of the state,
+//! exactly one entry, so any state at or past that index reflects them too. Slot ownership is part of the state,
 //! and is checked under the same lock.
 //!
 //! *A later read sees whatever an earlier one saw.* A replica may be ahead of its leader: it applies up to the

@@ -20,7 +20,7 @@ use super::propose::ProposeLoop;
 use super::types::{self, LeaderId};
 use crate::command::call::{Batch, Output, ScriptTime};
 use crate::command::{Command, Entry};
-use crate::data::script::{Script, Stage};
+use crate::data::script::{SLOW, Script, Stage};
 use crate::limits;
 use crate::script;
 use crate::state::effects::{Effects, ScriptReply};
@@ -60,6 +60,8 @@ impl ProposeLoop {
                 let is_full = capacity.lacks(stage.bytes().saturating_sub(bytes), evictable_bytes);
                 let key_bytes_max = capacity.key_bytes_max();
                 let result = match () {
+                    // It may have been about to delete what it has written.
+                    () if result == Err(SLOW.into()) => result,
                     () if is_full => Err(FULL.into()),
                     () if key_bytes_max.is_some_and(|max| max < stage.grown_key_bytes()) => {
                         Err(KEY_FULL.into())

@@ -486,7 +486,7 @@ impl Edit<'_> {
     }
 
     /// Returns the deterministic random generator.
-    pub fn rng(&self) -> SeededRng {
+    pub fn seeded_random(&self) -> SeededRng {
         SeededRng::new(self.context.seed)
     }
 
@@ -688,7 +688,7 @@ impl View<'_> {
     }
 
     /// Returns the deterministic random generator.
-    pub fn rng(&self) -> SeededRng {
+    pub fn seeded_random(&self) -> SeededRng {
         SeededRng::new(self.context.seed)
     }
 

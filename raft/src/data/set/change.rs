@@ -70,7 +70,7 @@ pub const SPOP: Operation = Operation {
     run: Run::Write(|args| {
         let (key, count) = (args.key()?, args.count()?);
         Ok(Box::new(move |edit| {
-            let (mut rng, visits, mut room) = (edit.rng(), edit.visits(), edit.room());
+            let (mut rng, visits, mut room) = (edit.seeded_random(), edit.visits(), edit.room());
             let Some(set) = edit.find::<Set>(&key)? else {
                 return Ok(if count.is_some() { Output::Set(Vec::new()) } else { Output::Nil });
             };

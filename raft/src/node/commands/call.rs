@@ -182,16 +182,17 @@ impl Node {
     ) -> Result<PrefixDeleted, PrefixError> {
         let refuse = |refusal| PrefixError::NotApplied(RequestError::NotApplied(refusal));
         self.inner.router.knows_operations(deadline).await.map_err(refuse)?;
-        let shards = self.asked_shards().map_err(refuse)?;
+        let mut shards = self.asked_shards().map_err(refuse)?;
         let mut sum = PrefixDeleted { deleted: 0, complete: true };
         // A step that deletes no key may still revoke miss leases.
         let mut has_applied = false;
-        for shard in shards {
-            loop {
-                // Report partial progress rather than a timeout.
-                if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
-                    return Ok(PrefixDeleted { complete: false, ..sum });
-                }
+        // In rounds, so that a shard that is being written to does not keep the others from their turn.
+        while !shards.is_empty() {
+            // Report partial progress rather than a timeout.
+            if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
+                return Ok(PrefixDeleted { complete: false, ..sum });
+            }
+            for shard in std::mem::take(&mut shards) {
                 let (deleted, more) = match self.delete_some(shard, prefix, deadline).await {
                     Ok(step) => step,
                     Err(error) if has_applied || matches!(error, RequestError::Unknown(_)) => {
@@ -201,9 +202,7 @@ impl Node {
                 };
                 has_applied = true;
                 sum.deleted += deleted;
-                if !more {
-                    break;
-                }
+                shards.extend(more.then_some(shard));
             }
         }
         Ok(sum)

@@ -81,14 +81,8 @@ impl ShardSnapshots {
                 continue;
             }
             let turn = turns.loading().await;
-            let mut loaded = self.load_at(position).await;
+            let loaded = self.load_at(position).await;
             drop(turn);
-            if matches!(&loaded, Err(SnapshotError::Io(error)) if error.kind() == io::ErrorKind::StorageFull)
-            {
-                // The reserve on a full disk has room for the copy of one snapshot.
-                let _alone = turns.pressed().await;
-                loaded = self.load_at(position).await;
-            }
             match loaded {
                 Ok(content) => {
                     return self.start(content).await.map_err(refuse);
