@@ -19,7 +19,8 @@ use bytes::Bytes;
 use super::access::{Denied, Permission};
 use super::args::{Args, NOT_AN_INTEGER, integer};
 use super::context::CallContext;
-use super::keyspace::{Changes, Keyspace, Undo, View};
+use super::keyspace::undo::Undo;
+use super::keyspace::{Changes, Keyspace, View};
 use super::{Failure, Keys, Operation, Run, one, read};
 use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published, ScriptTime};
@@ -371,7 +372,7 @@ impl Stage {
                 output
             }
             Err(why) => {
-                self.keyspace.roll_back(undo);
+                self.keyspace.roll_back(undo, &mut Changes::default());
                 (self.context, self.bytes) = (context, bytes);
                 self.written.truncate(written);
                 self.published.truncate(published);

@@ -16,7 +16,6 @@
 //!    of the key ends the lease.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::collection::{Collection, Content};
@@ -33,6 +32,7 @@ mod eviction;
 pub mod namespaces;
 pub mod quota;
 pub mod sketch;
+pub mod undo;
 pub mod uses;
 
 use event::{Effect, Event, FIELD_EXPIRY};
@@ -64,30 +64,6 @@ impl Changes {
     fn free(&mut self, gone: Option<Stored>) {
         let is_large = |it: &Stored| it.collection().is_some_and(|it| LARGE < it.len());
         self.gone.extend(gone.filter(is_large));
-    }
-}
-
-/// The previous contents of written keys. Cheaper than a clone of the keyspace, which makes each write copy its path
-/// through the trees. Sufficient because operations write only the keys that they declare.
-#[derive(Debug, Default)]
-pub struct Undo {
-    stored: BTreeMap<Box<[u8]>, Option<Stored>>,
-    applied: Revision,
-}
-
-impl Undo {
-    /// Saves what `key` holds, unless it was saved before.
-    pub fn save(&mut self, keyspace: &Keyspace, key: &[u8]) {
-        if !self.stored.contains_key(key) {
-            self.stored.insert(key.into(), keyspace.stored.get(key).cloned());
-        }
-    }
-
-    /// Also undoes what `later` does.
-    pub fn extend(&mut self, later: Self) {
-        for (key, before) in later.stored {
-            self.stored.entry(key).or_insert(before);
-        }
     }
 }
 
@@ -299,22 +275,6 @@ impl Keyspace {
             self.field_ends.insert(due);
         }
         replaced
-    }
-
-    /// Starts an undo log for the writes that follow.
-    pub fn undo(&self) -> Undo {
-        Undo { stored: BTreeMap::new(), applied: self.applied }
-    }
-
-    /// Puts back what `undo` has saved.
-    pub fn roll_back(&mut self, undo: Undo) {
-        for (key, before) in undo.stored {
-            drop(match before {
-                Some(stored) => self.store(stored),
-                None => self.remove(&key),
-            });
-        }
-        self.applied = undo.applied;
     }
 
     /// Removes whatever is stored under `key`, and returns it.

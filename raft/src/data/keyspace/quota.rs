@@ -6,17 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use super::undo::Undo;
 use super::{Changes, Keyspace};
 use crate::command::namespace::{Limit, Violation};
 use crate::data::stored::Stored;
 use crate::data::usage::Usage;
-use crate::types::Revision;
 
 /// What the keys of a write held before it.
 #[derive(Debug)]
-pub struct Checkpoint<'a> {
-    stored: BTreeMap<&'a [u8], Option<Stored>>,
-    applied: Revision,
+pub struct Checkpoint {
+    undo: Undo,
     changed_keys: usize,
     events: usize,
 }
@@ -34,7 +33,7 @@ impl Keyspace {
         &self,
         keys: impl FnOnce() -> Vec<&'a [u8]>,
         changes: &Changes,
-    ) -> Option<Checkpoint<'a>> {
+    ) -> Option<Checkpoint> {
         if self.namespaces.is_empty() {
             return None;
         }
@@ -43,35 +42,28 @@ impl Keyspace {
         let is_limited = namespaces.any(|it| it.quota_bytes.or(it.value_bytes_max).is_some());
         // All fields are named: whatever a write records there must be undone with it.
         let Changes { keys: changed, events, gone: _, expired: _, evicted: _ } = changes;
-        is_limited.then(|| Checkpoint {
-            stored: keys.iter().map(|key| (*key, self.stored.get(key).cloned())).collect(),
-            applied: self.applied,
-            changed_keys: changed.len(),
-            events: events.len(),
+        is_limited.then(|| {
+            let mut undo = self.undo();
+            keys.iter().for_each(|key| undo.save(self, key));
+            Checkpoint { undo, changed_keys: changed.len(), events: events.len() }
         })
     }
 
     /// Undoes the write since `checkpoint` if it exceeds a limit.
     pub fn enforce_limits(
         &mut self,
-        checkpoint: Option<Checkpoint<'_>>,
+        checkpoint: Option<Checkpoint>,
         changes: &mut Changes,
     ) -> Result<(), Violation> {
         let Some(checkpoint) = checkpoint else { return Ok(()) };
         let Some(violation) = self.violation(&checkpoint) else { return Ok(()) };
-        for (key, before) in checkpoint.stored {
-            changes.free(match before {
-                Some(stored) => self.store(stored),
-                None => self.remove(key),
-            });
-        }
-        self.applied = checkpoint.applied;
+        self.roll_back(checkpoint.undo, changes);
         changes.keys.truncate(checkpoint.changed_keys);
         changes.events.truncate(checkpoint.events);
         Err(violation)
     }
 
-    fn violation(&self, checkpoint: &Checkpoint<'_>) -> Option<Violation> {
+    fn violation(&self, checkpoint: &Checkpoint) -> Option<Violation> {
         let settings = self.namespaces.settings();
         let violation = |index: usize, limit, bytes_max| Violation {
             limit,
@@ -79,7 +71,7 @@ impl Keyspace {
             namespace: settings.list()[index].name.clone(),
         };
         let mut deltas = BTreeMap::<usize, Delta>::new();
-        for (key, before) in &checkpoint.stored {
+        for (key, before) in &checkpoint.undo.stored {
             let Ok(index) = settings.search(key) else { continue };
             let [before, after] = [before.as_ref(), self.stored.get(key)]
                 .map(|stored| stored.filter(|it| it.exists_at(self.now)));

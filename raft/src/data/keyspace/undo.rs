@@ -1,0 +1,51 @@
+//! Undoing writes, for failed scripts and for writes that exceed a quota.
+//!
+//! Operations write only the keys that they declare, so putting those back is enough. That costs less than keeping a
+//! clone of the keyspace, beside which each write copies its path through the trees.
+
+use std::collections::BTreeMap;
+
+use super::{Changes, Keyspace};
+use crate::data::stored::Stored;
+use crate::types::Revision;
+
+/// What keys held before some writes.
+#[derive(Debug)]
+pub struct Undo {
+    pub(super) stored: BTreeMap<Box<[u8]>, Option<Stored>>,
+    applied: Revision,
+}
+
+impl Undo {
+    /// Saves what `key` holds, unless it was saved before.
+    pub fn save(&mut self, keyspace: &Keyspace, key: &[u8]) {
+        if !self.stored.contains_key(key) {
+            self.stored.insert(key.into(), keyspace.stored.get(key).cloned());
+        }
+    }
+
+    /// Also undoes what `later` does.
+    pub fn extend(&mut self, later: Self) {
+        for (key, before) in later.stored {
+            self.stored.entry(key).or_insert(before);
+        }
+    }
+}
+
+impl Keyspace {
+    /// Begins to record what undoes the writes that follow.
+    pub fn undo(&self) -> Undo {
+        Undo { stored: BTreeMap::new(), applied: self.applied }
+    }
+
+    /// Puts back what `undo` has saved. Large collections that this displaces go to `changes`, to be freed later.
+    pub fn roll_back(&mut self, undo: Undo, changes: &mut Changes) {
+        for (key, before) in undo.stored {
+            changes.free(match before {
+                Some(stored) => self.store(stored),
+                None => self.remove(&key),
+            });
+        }
+        self.applied = undo.applied;
+    }
+}
