@@ -229,6 +229,18 @@ async fn of_those_that_are_asked_one_at_most_is_before_a_pressed_one() {
 }
 
 #[tokio::test]
+async fn snapshots_load_two_at_a_time_and_never_beside_a_write() {
+    let turns = SnapshotQueue::default();
+    let first = turns.loading().await;
+    assert!(turns.pressed().now_or_never().is_none(), "a write waits for a load");
+    let second = turns.loading().now_or_never().expect("two load at once");
+    assert!(turns.loading().now_or_never().is_none(), "a third waits");
+    drop((first, second));
+    let _writing = turns.pressed().await;
+    assert!(turns.loading().now_or_never().is_none(), "a load waits for a write");
+}
+
+#[tokio::test]
 async fn waiting_snapshot_moves_up_when_its_log_fills() {
     let turns = SnapshotQueue::default();
     let turn = turns.pressed().await;
