@@ -97,16 +97,16 @@ pub(super) struct Tree<O> {
 
 #[derive(Clone)]
 pub(super) enum Node {
-    Leaf(Vec<Slot>),
+    Leaf(Leaf),
     Branch(Vec<Child>),
 }
 
-/// A stored item and the hash of its place. A lookup dereferences only items with a matching hash, because a cache
-/// miss costs more than all the hash comparisons.
+/// Stored items, and a short hash of each one's place. A lookup scans the hashes, which take two cache lines, and
+/// dereferences only items that match: a cache miss costs more than all the comparisons.
 #[derive(Clone)]
-pub(super) struct Slot {
-    hash: u64,
-    pub(super) stored: Stored,
+pub(super) struct Leaf {
+    hashes: [u16; WIDTH],
+    pub(super) items: Vec<Stored>,
 }
 
 #[derive(Clone)]
@@ -143,10 +143,7 @@ impl<O: Order> Tree<O> {
         loop {
             match &**node {
                 Node::Branch(children) => node = &children[child_at(children, place)].node,
-                Node::Leaf(slots) => {
-                    let at = find::<O>(slots, place, xxh3_64(place))?;
-                    return Some(&slots[at].stored);
-                }
+                Node::Leaf(leaf) => return leaf.find::<O>(place).map(|at| &leaf.items[at]),
             }
         }
     }
@@ -160,10 +157,7 @@ impl<O: Order> Tree<O> {
                     let at = child_at(children, place);
                     node = &mut children[at].node;
                 }
-                Node::Leaf(slots) => {
-                    let at = find::<O>(slots, place, xxh3_64(place))?;
-                    return Some(&mut slots[at].stored);
-                }
+                Node::Leaf(leaf) => return leaf.find::<O>(place).map(|at| &mut leaf.items[at]),
             }
         }
     }
@@ -191,9 +185,9 @@ impl<O: Order> Tree<O> {
                     usage = usage + children[..at].iter().map(|child| child.usage).sum();
                     node = &children[at].node;
                 }
-                Node::Leaf(slots) => {
-                    let below = slots.iter().take_while(|it| O::compare(&it.stored, place).is_lt());
-                    return usage + below.map(|it| Usage::of(&it.stored)).sum();
+                Node::Leaf(leaf) => {
+                    let below = leaf.items.iter().take_while(|it| O::compare(it, place).is_lt());
+                    return usage + below.map(Usage::of).sum();
                 }
             }
         }
@@ -205,7 +199,7 @@ impl<O: Order> Tree<O> {
         loop {
             match &**node {
                 Node::Branch(children) => node = &children.first()?.node,
-                Node::Leaf(slots) => return Some(&slots.first()?.stored),
+                Node::Leaf(leaf) => return leaf.items.first(),
             }
         }
     }
@@ -216,7 +210,7 @@ impl<O: Order> Tree<O> {
         loop {
             match &**node {
                 Node::Branch(children) => node = &children.last()?.node,
-                Node::Leaf(slots) => return Some(&slots.last()?.stored),
+                Node::Leaf(leaf) => return leaf.items.last(),
             }
         }
     }
@@ -232,8 +226,8 @@ impl<O: Order> Tree<O> {
         loop {
             match &**node {
                 Node::Branch(children) => node = &children[draw(children.len())].node,
-                Node::Leaf(slots) if slots.is_empty() => return None,
-                Node::Leaf(slots) => return Some(&slots[draw(slots.len())].stored),
+                Node::Leaf(Leaf { items, .. }) if items.is_empty() => return None,
+                Node::Leaf(Leaf { items, .. }) => return Some(&items[draw(items.len())]),
             }
         }
     }
@@ -255,9 +249,8 @@ impl<O: Order> Tree<O> {
                     path.push(children[at + 1..].iter());
                     node = &children[at].node;
                 }
-                Node::Leaf(slots) => {
-                    let is_below = |slot: &Slot| O::compare(&slot.stored, place).is_lt();
-                    return Iter { path, leaf: slots[slots.partition_point(is_below)..].iter() };
+                Node::Leaf(leaf) => {
+                    return Iter { path, leaf: leaf.items[leaf.count_below::<O>(place)..].iter() };
                 }
             }
         }
@@ -285,13 +278,12 @@ impl<O: Order> Tree<O> {
                     path.push(children[at + 1..].iter());
                     node = &children[at].node;
                 }
-                Node::Leaf(slots) => {
+                Node::Leaf(Leaf { items, .. }) => {
                     if scope != Scope::All {
-                        let mut in_scope =
-                            (0..slots.len()).filter(|at| slots[*at].stored.is_in(scope));
-                        skipped = in_scope.nth(skipped).unwrap_or(slots.len());
+                        let mut in_scope = (0..items.len()).filter(|at| items[*at].is_in(scope));
+                        skipped = in_scope.nth(skipped).unwrap_or(items.len());
                     }
-                    return Iter { path, leaf: slots[skipped.min(slots.len())..].iter() };
+                    return Iter { path, leaf: items[skipped.min(items.len())..].iter() };
                 }
             }
         }
@@ -299,9 +291,8 @@ impl<O: Order> Tree<O> {
 
     /// Puts it in its place, and returns what was there.
     pub(super) fn insert(&mut self, stored: Stored) -> Option<Stored> {
-        let place = O::place(&stored).into_owned();
-        let slot = Slot { hash: xxh3_64(&place), stored };
-        let (replaced, upper) = Arc::make_mut(&mut self.root).insert::<O>(&place, slot);
+        let root = Arc::make_mut(&mut self.root);
+        let (replaced, upper) = root.insert::<O>(&O::place(&stored), stored.clone());
         if let Some(upper) = upper {
             let lower = Child::of([].into(), Arc::clone(&self.root));
             self.root = Arc::new(Node::Branch(vec![lower, upper]));
@@ -327,7 +318,7 @@ impl<O: Order> Tree<O> {
 impl Node {
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Leaf(slots) => slots.len(),
+            Self::Leaf(leaf) => leaf.items.len(),
             Self::Branch(children) => children.len(),
         }
     }
@@ -335,29 +326,28 @@ impl Node {
     /// Returns the totals of this subtree.
     pub(super) fn usage(&self) -> Usage {
         match self {
-            Self::Leaf(slots) => slots.iter().map(|slot| Usage::of(&slot.stored)).sum(),
+            Self::Leaf(leaf) => leaf.items.iter().map(Usage::of).sum(),
             Self::Branch(children) => children.iter().map(|child| child.usage).sum(),
         }
     }
 
     /// Inserts into this subtree. Returns what was replaced, and the upper part of the node if it
     /// had to be split.
-    fn insert<O: Order>(&mut self, place: &[u8], slot: Slot) -> (Option<Stored>, Option<Child>) {
+    fn insert<O: Order>(&mut self, place: &[u8], item: Stored) -> (Option<Stored>, Option<Child>) {
         match self {
-            Self::Leaf(slots) => {
-                if let Some(at) = find::<O>(slots, place, slot.hash) {
-                    return (Some(std::mem::replace(&mut slots[at], slot).stored), None);
+            Self::Leaf(leaf) => {
+                if let Some(at) = leaf.find::<O>(place) {
+                    return (Some(std::mem::replace(&mut leaf.items[at], item)), None);
                 }
-                let is_below = |slot: &Slot| O::compare(&slot.stored, place).is_lt();
-                let upper = insert_at(slots, slots.partition_point(is_below), slot);
-                let from = |upper: &Vec<Slot>| O::place(&upper[0].stored).into();
+                let upper = leaf.insert(leaf.count_below::<O>(place), hash(place), item);
+                let from = |upper: &Leaf| O::place(&upper.items[0]).into();
                 (None, upper.map(|upper| Child::new(from(&upper), Self::Leaf(upper))))
             }
             Self::Branch(children) => {
                 let at = child_at(children, place);
                 let child = &mut children[at];
-                let added = Usage::of(&slot.stored);
-                let below = Arc::make_mut(&mut child.node).insert::<O>(place, slot);
+                let added = Usage::of(&item);
+                let below = Arc::make_mut(&mut child.node).insert::<O>(place, item);
                 child.usage =
                     child.usage + added - below.0.as_ref().map(Usage::of).unwrap_or_default();
                 let (replaced, Some(new)) = below else { return below };
@@ -376,12 +366,7 @@ impl Node {
     /// Removes from this subtree, which contains `place`.
     fn remove<O: Order>(&mut self, place: &[u8]) -> Stored {
         match self {
-            Self::Leaf(slots) => {
-                let at = find::<O>(slots, place, xxh3_64(place));
-                let removed = slots.remove(at.expect("the caller has seen it"));
-                trim(slots);
-                removed.stored
-            }
+            Self::Leaf(leaf) => leaf.remove(leaf.find::<O>(place).expect("the caller has seen it")),
             Self::Branch(children) => {
                 let at = child_at(children, place);
                 let removed = Arc::make_mut(&mut children[at].node).remove::<O>(place);
@@ -395,7 +380,7 @@ impl Node {
     /// Appends the members of the right neighbour, whose place in the parent was `from`.
     fn append(&mut self, right: Self, from: Arc<[u8]>) {
         match (self, right) {
-            (Self::Leaf(slots), Self::Leaf(more)) => slots.extend(more),
+            (Self::Leaf(leaf), Self::Leaf(more)) => leaf.append(more),
             (Self::Branch(children), Self::Branch(mut more)) => {
                 // It is no longer the first, so it needs its lower bound.
                 (more[0].skip, more[0].head, more[0].from) = (0, head(&from), from);
@@ -420,10 +405,52 @@ impl Child {
     }
 }
 
-/// Returns the index in a leaf of `place`, which has this hash.
-fn find<O: Order>(slots: &[Slot], place: &[u8], hash: u64) -> Option<usize> {
-    let is_there = |slot: &Slot| slot.hash == hash && O::compare(&slot.stored, place).is_eq();
-    slots.iter().position(is_there)
+impl Leaf {
+    fn new(hashes: &[u16], items: Vec<Stored>) -> Self {
+        let mut leaf = Self { hashes: [0; WIDTH], items };
+        leaf.hashes[..hashes.len()].copy_from_slice(hashes);
+        leaf
+    }
+
+    /// Returns the index of the item at `place`.
+    pub(super) fn find<O: Order>(&self, place: &[u8]) -> Option<usize> {
+        let wanted = hash(place);
+        let mut items = self.hashes.iter().zip(&self.items);
+        items.position(|(hash, item)| *hash == wanted && O::compare(item, place).is_eq())
+    }
+
+    fn count_below<O: Order>(&self, place: &[u8]) -> usize {
+        self.items.partition_point(|item| O::compare(item, place).is_lt())
+    }
+
+    /// Inserts an item. A full leaf is split, and its upper part is returned.
+    fn insert(&mut self, at: usize, hash: u16, item: Stored) -> Option<Self> {
+        let (len, mut hashes) = (self.items.len(), [hash; WIDTH + 1]);
+        hashes[..at].copy_from_slice(&self.hashes[..at]);
+        hashes[at + 1..=len].copy_from_slice(&self.hashes[at..len]);
+        let upper = insert_at(&mut self.items, at, item);
+        let (kept, moved) = hashes[..=len].split_at(self.items.len());
+        self.hashes[..kept.len()].copy_from_slice(kept);
+        upper.map(|items| Self::new(moved, items))
+    }
+
+    fn remove(&mut self, at: usize) -> Stored {
+        self.hashes.copy_within(at + 1.., at);
+        let removed = self.items.remove(at);
+        trim(&mut self.items);
+        removed
+    }
+
+    fn append(&mut self, right: Self) {
+        let count = right.items.len();
+        self.hashes[self.items.len()..][..count].copy_from_slice(&right.hashes[..count]);
+        self.items.extend(right.items);
+    }
+}
+
+fn hash(place: &[u8]) -> u16 {
+    let [low, high, ..] = xxh3_64(place).to_le_bytes();
+    u16::from_le_bytes([low, high])
 }
 
 /// Returns the child that `place` belongs to. The first child is skipped: its `from` means nothing.
@@ -511,13 +538,13 @@ fn tidy(children: &mut Vec<Child>, at: usize) {
 pub struct Iter<'a> {
     /// What is left of the branches above the leaf.
     path: Vec<slice::Iter<'a, Child>>,
-    leaf: slice::Iter<'a, Slot>,
+    leaf: slice::Iter<'a, Stored>,
 }
 
 impl<'a> Iter<'a> {
     fn enter(&mut self, node: &'a Node) {
         match node {
-            Node::Leaf(slots) => self.leaf = slots.iter(),
+            Node::Leaf(leaf) => self.leaf = leaf.items.iter(),
             Node::Branch(children) => self.path.push(children.iter()),
         }
     }
@@ -528,8 +555,8 @@ impl<'a> Iterator for Iter<'a> {
 
     fn next(&mut self) -> Option<&'a Stored> {
         loop {
-            if let Some(slot) = self.leaf.next() {
-                return Some(&slot.stored);
+            if let Some(item) = self.leaf.next() {
+                return Some(item);
             }
             match self.path.last_mut()?.next() {
                 Some(child) => self.enter(&child.node),
@@ -541,7 +568,8 @@ impl<'a> Iterator for Iter<'a> {
 
 impl<O> Default for Tree<O> {
     fn default() -> Self {
-        Self { root: Arc::new(Node::Leaf(Vec::new())), len: 0, order: PhantomData }
+        let root = Arc::new(Node::Leaf(Leaf::new(&[], Vec::new())));
+        Self { root, len: 0, order: PhantomData }
     }
 }
 

@@ -30,12 +30,13 @@ fn check<O: Order>(
     let members = node.len();
     assert!(members <= WIDTH && (is_root || 0 < members), "a node of {members}");
     match node {
-        Node::Leaf(records) => {
+        Node::Leaf(leaf) => {
+            let records = &leaf.items;
             assert!(records.capacity() <= WIDTH);
-            let records: Vec<_> = records.iter().map(|slot| slot.stored.clone()).collect();
             assert!(records.windows(2).all(|pair| O::place(&pair[0]) < O::place(&pair[1])));
-            for stored in &records {
+            for (at, stored) in records.iter().enumerate() {
                 let place = O::place(stored);
+                assert_eq!(leaf.find::<O>(&place), Some(at), "its hash is not beside it");
                 let within = std::ops::RangeBounds::<[u8]>::contains(&(low, high), &*place);
                 assert!(within, "{place:?} is not within {low:?} and {high:?}");
             }
