@@ -1,23 +1,22 @@
 //! Watch channels that wake their waiters in FIFO order.
 //!
-//! The value and its lock come from tokio's channel; versions and waiting are ours. tokio spreads
-//! waiters over eight randomly chosen lists to reduce lock contention, but our channels have few
-//! waiters, and simulations must be reproducible (decision 16). Also, openraft sets several such
-//! values per entry, and tokio's eight lists, always empty, took over 1% of a node's CPU time. So
-//! tokio is always told that nothing has changed.
+//! tokio's channel spreads waiters over eight randomly chosen lists to reduce lock contention. Our channels have few
+//! waiters, and simulations must be reproducible (decision 16). Also, openraft sets a dozen such values per entry, so
+//! a channel is one small allocation: with many shards, each cache line that it spans is a miss.
 //!
-//! Senders change the value, then its version, then wake; receivers register first and then check the
-//! version. So no change is missed, on any number of threads.
+//! Senders change the value and its version, then wake; receivers register first and then check the version. So no
+//! change is missed, on any number of threads.
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft_rt::{OptionalSend, OptionalSync};
-use tokio::sync::{Notify, watch as tokio_watch};
+use tokio::sync::Notify;
 
-pub use tokio_watch::Ref;
+/// A borrowed value. Keep the borrow short: it blocks senders.
+pub type Ref<'a, T> = RwLockReadGuard<'a, T>;
 
 /// openraft's interface to these channels.
 #[derive(Clone, Copy, Debug)]
@@ -25,42 +24,32 @@ pub struct InOrder;
 
 /// The end that sets the value. Clones share it; the channel closes with the last.
 #[derive(Debug)]
-pub struct Sender<T> {
-    // The order of the fields matters: the waiters are woken to find the channel closed.
-    value: tokio_watch::Sender<T>,
-    line: WakeOnDrop,
-}
+pub struct Sender<T>(Arc<Shared<T>>);
 
 /// The end that reads the value and waits for it to change. Each clone tracks what it has seen.
 pub struct Receiver<T> {
-    value: tokio_watch::Receiver<T>,
-    line: Arc<WaitQueue>,
+    shared: Arc<Shared<T>>,
     /// The version that was seen last.
     seen: u64,
 }
 
-/// The waiters, and the version that they watch.
-#[derive(Debug, Default)]
-struct WaitQueue {
+#[derive(Debug)]
+struct Shared<T> {
+    value: RwLock<T>,
     /// Grows with each change, under the lock of the value: whoever holds the value knows its version.
     version: AtomicU64,
+    senders: AtomicUsize,
+    receivers: AtomicUsize,
     waiters: Notify,
 }
 
-impl WaitQueue {
-    /// Returns the version of a borrowed value, which cannot change meanwhile.
-    fn version<T>(&self, _held: &Ref<'_, T>) -> u64 {
-        self.version.load(Ordering::Relaxed)
+impl<T> Shared<T> {
+    fn borrow(&self) -> Ref<'_, T> {
+        self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-/// A sender's handle to the queue, which also wakes it on drop.
-#[derive(Clone, Debug, Default)]
-struct WakeOnDrop(Arc<WaitQueue>);
-
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        self.0.waiters.notify_waiters();
+    fn version(&self) -> u64 {
+        self.version.load(Ordering::SeqCst)
     }
 }
 
@@ -74,19 +63,23 @@ pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
 impl<T> Sender<T> {
     /// Returns a channel that nobody receives from yet.
     pub fn new(value: T) -> Self {
-        Self { value: tokio_watch::Sender::new(value), line: WakeOnDrop::default() }
+        Self(Arc::new(Shared {
+            value: RwLock::new(value),
+            version: 0.into(),
+            senders: 1.into(),
+            receivers: 0.into(),
+            waiters: Notify::new(),
+        }))
     }
 
     /// Returns a receiver that has seen the present value.
     pub fn subscribe(&self) -> Receiver<T> {
-        let value = self.value.subscribe();
-        let seen = self.line.0.version(&value.borrow());
-        Receiver { value, line: Arc::clone(&self.line.0), seen }
+        Receiver::new(&self.0, self.0.version())
     }
 
-    /// Borrows the value. Keep the borrow short: it blocks senders.
+    /// Borrows the value.
     pub fn borrow(&self) -> Ref<'_, T> {
-        self.value.borrow()
+        self.0.borrow()
     }
 
     /// Sets a value and returns the previous one, even without receivers.
@@ -105,31 +98,32 @@ impl<T> Sender<T> {
 
     /// Changes the value in place, and tells the receivers if `modify` says that it did.
     pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
-        let mut modified = false;
-        self.value.send_if_modified(|value| {
-            modified = modify(value);
-            if modified {
-                self.line.0.version.fetch_add(1, Ordering::Relaxed);
-            }
-            false
-        });
+        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let modified = modify(&mut value);
         if modified {
-            self.line.0.waiters.notify_waiters();
+            self.0.version.fetch_add(1, Ordering::SeqCst);
+            drop(value);
+            self.0.waiters.notify_waiters();
         }
         modified
     }
 }
 
 impl<T> Receiver<T> {
-    /// Borrows the value. Keep the borrow short: it blocks senders.
+    fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
+        shared.receivers.fetch_add(1, Ordering::SeqCst);
+        Self { shared: Arc::clone(shared), seen }
+    }
+
+    /// Borrows the value.
     pub fn borrow(&self) -> Ref<'_, T> {
-        self.value.borrow()
+        self.shared.borrow()
     }
 
     /// Returns the value and counts it as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        let value = self.value.borrow();
-        self.seen = self.line.version(&value);
+        let value = self.shared.borrow();
+        self.seen = self.shared.version();
         value
     }
 
@@ -140,18 +134,17 @@ impl<T> Receiver<T> {
     /// If the channel is closed and its last value was seen.
     pub async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
-            let Self { value, line, seen } = &mut *self;
-            let in_line = line.waiters.notified();
+            let woken = self.shared.waiters.notified();
             // In this order: a value may be set right before the channel closes.
-            let closed = value.is_closed();
-            let version = line.version(&value.borrow());
-            if std::mem::replace(seen, version) != version {
+            let is_closed = self.shared.senders.load(Ordering::SeqCst) == 0;
+            let version = self.shared.version();
+            if std::mem::replace(&mut self.seen, version) != version {
                 return Ok(());
             }
-            if closed {
+            if is_closed {
                 return Err(RecvError(()));
             }
-            in_line.await;
+            woken.await;
         }
     }
 
@@ -183,7 +176,16 @@ impl<T: Clone> Receiver<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self { value: self.value.clone(), line: self.line.clone() }
+        self.0.senders.fetch_add(1, Ordering::SeqCst);
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.waiters.notify_waiters();
+        }
     }
 }
 
@@ -195,13 +197,19 @@ impl<T: Default> Default for Sender<T> {
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        Self { value: self.value.clone(), line: Arc::clone(&self.line), seen: self.seen }
+        Self::new(&self.shared, self.seen)
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.shared.receivers.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 impl<T: fmt::Debug> fmt::Debug for Receiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Receiver").field("value", &self.value).finish_non_exhaustive()
+        f.debug_struct("Receiver").field("value", &self.shared.value).finish_non_exhaustive()
     }
 }
 
@@ -217,7 +225,7 @@ impl Watch for InOrder {
 
 impl<T: OptionalSend + OptionalSync> WatchSender<InOrder, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        if self.value.is_closed() {
+        if self.0.receivers.load(Ordering::SeqCst) == 0 {
             return Err(SendError(value));
         }
         drop(self.send_replace(value));

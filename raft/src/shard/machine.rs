@@ -12,6 +12,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prometheus_client::metrics::histogram::Histogram;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::capacity::Capacity;
@@ -48,6 +49,8 @@ pub struct Replica {
     evicted: AtomicU64,
     expired: AtomicU64,
     applied: watch::Sender<Progress>,
+    /// Notified while a key has a deadline. Following `applied` instead would wake a task for every entry.
+    pub(super) has_deadline: Notify,
     halted: OnceLock<String>,
     /// The thread that frees discarded states.
     thread: Thread,
@@ -86,6 +89,7 @@ impl Replica {
         Self {
             group,
             applied: watch::Sender::new(Progress::of(&content)),
+            has_deadline: Notify::new(),
             history: Arc::new(History::new(Cursor::after(content.position), history_bytes_max)),
             content: RwLock::new(content),
             bytes: AtomicU64::new(bytes),
@@ -151,12 +155,19 @@ impl Replica {
         self.content.write().expect("a panic while applying ends the replica")
     }
 
+    fn publish(&self, progress: Progress) {
+        self.applied.send_replace(progress);
+        if progress.next_deadline.is_some() {
+            self.has_deadline.notify_one();
+        }
+    }
+
     /// Replaces the content and returns the old one.
     fn replace(&self, content: Content) -> Content {
         let progress = Progress::of(&content);
         self.count_bytes(content.state.bytes());
         let before = std::mem::replace(&mut *self.write(), content);
-        self.applied.send_replace(progress);
+        self.publish(progress);
         self.waits.wake_all();
         self.history.reset(progress.position);
         before
@@ -227,7 +238,7 @@ impl Machine {
         drop(content);
         self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
         self.time.observe_applied(progress.now);
-        self.replica.applied.send_replace(progress);
+        self.replica.publish(progress);
         for (responder, replies) in answers {
             responder.send(replies);
         }

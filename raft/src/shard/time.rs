@@ -71,17 +71,13 @@ const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Proposes ticks until the shard stops.
 pub async fn propose_ticks(shard: Shard) {
-    let mut progress = shard.progress();
+    let progress = shard.progress();
     loop {
-        let next = progress.borrow_and_update().next_deadline;
+        let next = progress.borrow().next_deadline;
         match next {
             Some(deadline) if shard.leads() => wait_and_tick(&shard, deadline).await,
             Some(_) => shard.leadership_changed().await,
-            None => {
-                if progress.changed().await.is_err() {
-                    return;
-                }
-            }
+            None => shard.inner.replica.has_deadline.notified().await,
         }
     }
 }

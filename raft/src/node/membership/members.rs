@@ -72,7 +72,7 @@ pub(super) async fn reconcile(membership: &Membership, shard: &Shard) {
     let mut tables = membership.ctx.watch_table();
     let mut silent_since = None;
     loop {
-        tables.borrow_and_update();
+        drop(tables.borrow_and_update());
         let before = shard.leadership();
         let knew_members = shard.in_force().is_some();
         let settled = membership.reconcile_steps(shard).await;

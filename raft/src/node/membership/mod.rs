@@ -205,7 +205,7 @@ async fn follow_map(membership: Arc<Membership>, meta: Shard) {
     let mut announcing = std::pin::pin!(peers::announce(&membership));
     let mut erasing = std::pin::pin!(erase_leftovers(&membership));
     loop {
-        progress.borrow_and_update();
+        drop(progress.borrow_and_update());
         let map = Arc::clone(meta.content().state.meta());
         if membership.ctx.table().version() != map.version() {
             tracing::info!(version = %map.version(), "the map has changed");
@@ -257,7 +257,7 @@ async fn run_replica(membership: Arc<Membership>, assignment: Assignment) -> Gro
 async fn erase_leftovers(membership: &Membership) {
     let mut tables = membership.ctx.watch_table();
     loop {
-        tables.borrow_and_update();
+        drop(tables.borrow_and_update());
         let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
         if membership.replicas.has_leftovers().await {
             let erased = match membership.router.wait_for_newest_map(deadline).await {

@@ -105,7 +105,8 @@ impl Samples {
             let majority = set.len() / 2 < clocks.len();
             majority.then(|| clocks[(clocks.len() - 1) / 2])
         });
-        medians.collect::<Option<Vec<u64>>>()?.into_iter().min()
+        // `None` is the least.
+        medians.min().flatten()
     }
 }
 
