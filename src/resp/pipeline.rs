@@ -85,8 +85,10 @@ pub(super) enum Joined {
 pub(super) struct NoRoom(pub(super) usize);
 
 /// A batch of calls: all reads or all writes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Group {
+    /// Their shard, or else their slot; and whether they write.
+    of: (Result<ShardId, Slot>, bool),
     places: Vec<usize>,
     calls: Vec<Call>,
     bytes: usize,
@@ -191,7 +193,7 @@ impl Pipeline {
         let is_mixed = waiting.iter().any(|it| it.writes != waiting[0].writes);
         // Per slot, whether this round's calls write; `None` once one must wait, and so all after it.
         let mut slots: BTreeMap<Slot, Option<bool>> = BTreeMap::new();
-        let mut groups: BTreeMap<(Option<ShardId>, Option<Slot>, bool), Group> = BTreeMap::new();
+        let mut groups: Vec<Group> = Vec::new();
         let (mut waiting, mut taken) = (waiting.into_iter(), 0);
         let shard_of = port.node.slot_map();
         for placed in &mut waiting {
@@ -214,8 +216,12 @@ impl Pipeline {
             }
             let shard = shard_of(slot);
             // Without a slot map, slots may be on different shards.
-            let apart = Some(slot).filter(|_| shard.is_none());
-            let group = groups.entry((shard, apart, writes)).or_default();
+            let of = (shard.ok_or(slot), writes);
+            let at = groups.binary_search_by_key(&of, |group| group.of).unwrap_or_else(|at| {
+                groups.insert(at, Group { of, places: Vec::new(), calls: Vec::new(), bytes: 0 });
+                at
+            });
+            let group = &mut groups[at];
             if taken == self.width || group.is_full(&placed.call) {
                 self.waiting.push(placed);
                 break;
@@ -224,7 +230,8 @@ impl Pipeline {
             group.push(placed);
         }
         self.waiting.extend(waiting);
-        groups.into_values().filter(|group| !group.calls.is_empty()).collect()
+        groups.retain(|group| !group.calls.is_empty());
+        groups
     }
 
     /// Records a round's results.

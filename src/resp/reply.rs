@@ -178,17 +178,19 @@ impl Answers {
 
     /// Sends some of them. Cancel-safe.
     pub(super) async fn send(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        self.cut();
-        let mut slices = [IoSlice::new(&[]); PIECES_MAX];
-        let count = self.pieces.len().min(PIECES_MAX);
-        for (slice, piece) in slices.iter_mut().zip(&self.pieces) {
+        let last = Some(&self.last[..]).filter(|last| !last.is_empty());
+        let pieces = self.pieces.iter().map(|piece| &piece[..]).chain(last);
+        let (mut slices, mut count) = ([IoSlice::new(&[]); PIECES_MAX], 0);
+        for (slice, piece) in slices.iter_mut().zip(pieces) {
             *slice = IoSlice::new(piece);
+            count += 1;
         }
         let mut sent = to.write_vectored(&slices[..count]).await?;
         if sent == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        self.bytes -= sent;
+        self.last.advance(sent.saturating_sub(self.bytes));
+        self.bytes = self.bytes.saturating_sub(sent);
         while let Some(first) = self.pieces.front_mut().filter(|_| 0 < sent) {
             if sent < first.len() {
                 first.advance(sent);
@@ -197,7 +199,7 @@ impl Answers {
             sent -= first.len();
             self.pieces.pop_front();
         }
-        if self.pieces.is_empty() {
+        if self.is_empty() {
             // An idle connection needs no output buffer.
             self.last = BytesMut::new();
             to.flush().await?;

@@ -115,7 +115,9 @@ impl Stats {
         }
         let Settings { slow_us, late_ms, .. } = self.settings;
         if u64::try_from(slow_us).is_ok_and(|least| least <= us) {
-            calls.iter().take(SLOW_MAX).for_each(|call| self.note_slow(call, client, at_ms, took));
+            // One pipeline of like commands would fill the log. A threshold of 0 asks for all of them.
+            let runs = calls.chunk_by(|a, b| a.operation == b.operation && 0 < slow_us);
+            runs.take(SLOW_MAX).for_each(|run| self.note_slow(&run[0], client, at_ms, took));
         }
         if 0 < late_ms && late_ms.unsigned_abs() <= us / 1_000 {
             self.note_late(at_ms / 1_000, took);
@@ -422,6 +424,18 @@ mod tests {
         let mut info = String::new();
         stats.write_latencies(&mut info);
         assert!(info.starts_with("latency_percentiles_usec_get:p50=4,p99=2147483648,"), "{info}");
+    }
+
+    #[tokio::test]
+    async fn a_slow_pipeline_is_logged_once_per_run_of_a_command() {
+        let (mut stats, client) = (Stats::default(), client());
+        let calls = ["GET", "GET", "GET", "SUNION", "GET"].map(call);
+        stats.took(&calls, &client, 0, Duration::from_secs(1));
+        let names: Vec<_> = stats.slow.iter().map(|slow| slow.words[0].clone()).collect();
+        assert_eq!(names, ["GET", "SUNION", "GET"]);
+        assert_eq!(stats.settings().set(b"slowlog-log-slower-than", b"0"), Some(()));
+        stats.took(&calls, &client, 0, Duration::ZERO);
+        assert_eq!(stats.slow.len(), 3 + 5);
     }
 
     #[tokio::test]

@@ -109,6 +109,25 @@ impl AsyncRead for Stream {
     }
 }
 
+/// Writes few bytes as one buffer: `send` goes straight to the socket, `writev` through the file layer.
+fn write_joined(
+    stream: Pin<&mut impl AsyncWrite>,
+    context: &mut Context<'_>,
+    slices: &[IoSlice<'_>],
+) -> Poll<io::Result<usize>> {
+    const JOINED_BYTES_MAX: usize = 2 << 10;
+    match slices {
+        [only] => stream.poll_write(context, only),
+        [head, body] if head.len() + body.len() <= JOINED_BYTES_MAX => {
+            let (mut joined, len) = ([0; JOINED_BYTES_MAX], head.len() + body.len());
+            joined[..head.len()].copy_from_slice(head);
+            joined[head.len()..len].copy_from_slice(body);
+            stream.poll_write(context, &joined[..len])
+        }
+        _ => stream.poll_write_vectored(context, slices),
+    }
+}
+
 /// Implements `AsyncWrite` by delegating to either variant.
 macro_rules! writes {
     ($type:ty) => {
@@ -130,11 +149,7 @@ macro_rules! writes {
                 slices: &[IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
                 match self.get_mut() {
-                    // `send` goes to the socket at once, `writev` by way of the file layer.
-                    Self::Plain(stream) if slices.len() == 1 => {
-                        Pin::new(stream).poll_write(context, &slices[0])
-                    }
-                    Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+                    Self::Plain(stream) => write_joined(Pin::new(stream), context, slices),
                     Self::Encrypted(stream) => {
                         Pin::new(stream).poll_write_vectored(context, slices)
                     }
