@@ -173,19 +173,20 @@ impl Flags {
     /// Rejects what does not go together.
     fn check(&self) -> Result<(), BenchError> {
         if self.ttl.is_some() && self.protocol == Protocol::Etcd {
-            let what = "--ttl is not for etcd, whose keys expire by leases";
-            return Err(BenchError::usage(what, "leave it out"));
+            let what = "--ttl is not supported for etcd, which uses leases";
+            return Err(BenchError::usage(what, "omit it"));
         }
         if 0 < self.wait && self.protocol != Protocol::Redis {
-            let what = "--wait is for --protocol redis; others answer once a write is safe";
-            return Err(BenchError::usage(what, "leave it out"));
+            let what =
+                "--wait applies only to --protocol redis; others respond once a write is durable";
+            return Err(BenchError::usage(what, "omit it"));
         }
         if self.connections < self.threads {
-            let what = format!("{} threads have {} clients", self.threads, self.connections);
-            return Err(BenchError::usage(what, "give each thread a client by --connections"));
+            let what = format!("{} threads, but only {} clients", self.threads, self.connections);
+            return Err(BenchError::usage(what, "raise --connections to at least one per thread"));
         }
         if self.requests.is_none() && self.time.is_zero() {
-            return Err(BenchError::usage("nothing is measured in no time", "--time 10s"));
+            return Err(BenchError::usage("the duration must be greater than zero", "--time 10s"));
         }
         Ok(())
     }
@@ -226,9 +227,9 @@ fn token(path: &Path) -> Result<Arc<str>, BenchError> {
         token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Ok(Arc::from(token))
         }
-        _ => Err(format!("{} holds no token: one line without spaces", path.display())),
+        _ => Err(format!("{} holds no token: expected one line without spaces", path.display())),
     });
-    token.map_err(|what| BenchError::usage(what, "name the file that the servers have"))
+    token.map_err(|what| BenchError::usage(what, "use the servers' token file"))
 }
 
 /// Opens the report file up front, so a bad path fails before the measurement.
@@ -238,7 +239,7 @@ fn writable(path: &Path) -> Result<File, BenchError> {
 
 fn no_page(path: &Path, error: &std::io::Error) -> BenchError {
     let what = format!("{} cannot be written: {error}", path.display());
-    BenchError::usage(what, "name another file by --report FILE")
+    BenchError::usage(what, "choose another file with --report FILE")
 }
 
 /// Prints progress to standard error.
@@ -272,22 +273,22 @@ mod tests {
             (&["--reads", "NaN"], "from 0 to 1"),
             (&["--keys", "0"], "1 to 1,000,000,000"),
             (&["--value-size", "0"], "1 byte to 16MiB"),
-            (&["--time", "10"], "a whole number and ms, s"),
-            (&["--time", "0s"], "no time"),
+            (&["--time", "10"], "a whole number with ms, s"),
+            (&["--time", "0s"], "greater than zero"),
             (&["--time", "1s", "--requests", "5"], "cannot be used with"),
-            (&["--rate", "0"], "more than 0"),
+            (&["--rate", "0"], "above 0"),
             (&["--connections", "0"], "1 to 50,000"),
-            (&["--zipf", "0"], "more than 0 and at most 10"),
+            (&["--zipf", "0"], "above 0 and at most 10"),
             (&["--protocol", "http2"], "[possible values: http, etcd, redis]"),
             (&["--protocol", "etcd", "--ttl", "1s"], "leases"),
             (&["--wait", "1"], "--protocol redis"),
-            (&["--threads", "4", "-c", "2"], "4 threads have 2 clients"),
+            (&["--threads", "4", "-c", "2"], "4 threads, but only 2 clients"),
             (&["--token-file", "/nowhere"], "/nowhere cannot be read"),
             (&["--report", "/nowhere/a.html"], "/nowhere/a.html cannot be written"),
             (&["--endpoint", "nowhere"], "HOST:PORT"),
             (&["compare", "--with", "mysql"], "steadfast, etcd, redis or bare"),
             (&["compare", "--rounds", "0"], "0 is not in 1..="),
-            (&["--keys", "5", "compare"], "--keys <COUNT> is not for `compare`"),
+            (&["--keys", "5", "compare"], "--keys <COUNT> does not apply to `compare`"),
         ] {
             let said = refused(words);
             assert!(said.contains(says), "{words:?}: no {says:?} in\n{said}");

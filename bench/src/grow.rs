@@ -104,11 +104,8 @@ impl Flags {
         mut say: impl FnMut(&str),
     ) -> Result<Growth, BenchError> {
         if self.with.kind != Kind::Steadfast {
-            let what = "this is about steadfast alone";
-            return Err(BenchError::usage(
-                what,
-                "others are compared by `steadfast bench compare`",
-            ));
+            let what = "this benchmark supports only steadfast";
+            return Err(BenchError::usage(what, "use `steadfast bench compare` for other servers"));
         }
         let site = Site::new(&self.dir, stop)?;
         say(&format!("starting {}", self.with.name));
@@ -127,7 +124,7 @@ impl Flags {
             steps.push(step);
             keys = next;
         }
-        say("starting a node again");
+        say("restarting a node");
         let restart_s = clock::seconds(fleet.restart(&site)?);
         Ok(Growth {
             version: env!("CARGO_PKG_VERSION"),
@@ -201,8 +198,8 @@ impl Growth {
         let latency = |us: f64| units::latency(units::whole(us * 1e3));
         let rate = |rate: f64| grouped(units::whole(rate));
         let mut text = format!(
-            "values of {} bytes; disk and memory of a node; latencies of writes at half their rate\n\n\
-             {:>11} {:>9} {:>13} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9}\n",
+            "values of {} bytes; disk and memory per node; write latency at half the peak \
+             rate\n\n{:>11} {:>9} {:>13} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9}\n",
             self.value_bytes,
             "keys",
             "filled/s",
@@ -230,7 +227,8 @@ impl Growth {
         }
         let failed = grouped(self.failed());
         text + &format!(
-            "\na node that was ended in order was ready {} s after its start; {failed} requests failed\n",
+            "\nafter a clean shutdown, a node was ready {} s after its start; {failed} \
+             requests failed\n",
             digits3(self.restart_s)
         )
     }

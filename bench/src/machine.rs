@@ -55,7 +55,7 @@ impl Usage {
                 Ok((process.stat()?, process.io()?))
             };
             let (stat, io) = read().map_err(|error: procfs::ProcError| {
-                format!("the system does not say what process {pid} takes: {error}")
+                format!("cannot read the resource usage of process {pid}: {error}")
             })?;
             sum.cpu_s += (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64;
             sum.written += io.write_bytes;

@@ -118,7 +118,7 @@ impl Args {
         let mut typed = command.get_arguments().filter(|arg| own.contains(&arg.get_id()));
         let what = typed
             .find(is_typed)
-            .map(|arg| format!("{arg} is not for `{name}`, which has flags of its own"));
+            .map(|arg| format!("{arg} does not apply to `{name}`, which has its own flags"));
         drop(typed);
         what.map_or(Ok(args), |what| Err(command.error(Mistake::ArgumentConflict, what)))
     }
@@ -184,7 +184,10 @@ fn stop_on_signals() -> Result<Arc<AtomicBool>, BenchError> {
         flag::register_conditional_shutdown(signal, INTERRUPTED, Arc::clone(&stop))
             .and_then(|_| flag::register(signal, Arc::clone(&stop)))
             .map_err(|error| {
-                BenchError::unexpected(format!("no signal can be handled: {error}"), "try again")
+                BenchError::unexpected(
+                    format!("cannot install signal handlers: {error}"),
+                    "try again",
+                )
             })?;
     }
     Ok(stop)

@@ -87,7 +87,7 @@ pub(crate) fn read_tls(
     cert: Option<&Path>,
 ) -> Result<Arc<ClientConfig>, BenchError> {
     let tls = Tls::read(ca, cert).map_err(|error| {
-        BenchError::usage(error.to_string(), "name PEM files by --ca and --cert")
+        BenchError::usage(error.to_string(), "pass PEM files to --ca and --cert")
     })?;
     Ok(Arc::new(tls.into_config()))
 }
@@ -106,7 +106,7 @@ fn exchange<T>(
     let (mut received, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
     loop {
         match stream.read(&mut buffer).map_err(|error| error.to_string())? {
-            0 => return Err("it closed the connection without an answer".to_owned()),
+            0 => return Err("it closed the connection without a response".to_owned()),
             length => received.extend_from_slice(&buffer[..length]),
         }
         if let Some(answer) = parse(&received).map_err(|Garbage(what)| what)? {
@@ -119,14 +119,15 @@ impl Endpoint {
     /// Reads `host:port`, with or without a scheme. `http://` turns TLS off.
     pub(crate) fn new(text: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, BenchError> {
         let name = without_scheme(text.trim()).trim_end_matches('/');
-        let advice = "name a server as HOST:PORT, such as 127.0.0.1:7301";
-        let unknown =
-            |why: &str| BenchError::usage(format!("{name:?} is no server: {why}"), advice);
+        let advice = "give a server as HOST:PORT, such as 127.0.0.1:7301";
+        let unknown = |why: &str| {
+            BenchError::usage(format!("{name:?} is not a server address: {why}"), advice)
+        };
         let addresses = name.to_socket_addrs().map_err(|error| unknown(&error.to_string()))?;
         let mut addresses: Vec<_> = addresses.collect();
         // What listens on loopback mostly does so at 127.0.0.1 alone.
         addresses.sort_by_key(SocketAddr::is_ipv6);
-        let address = addresses.first().ok_or_else(|| unknown("the name leads nowhere"))?;
+        let address = addresses.first().ok_or_else(|| unknown("the host name does not resolve"))?;
         let tls = tls.filter(|_| !text.trim().starts_with("http://")).cloned();
         Ok(Self { name: name.to_owned(), address: *address, tls })
     }
@@ -174,7 +175,7 @@ impl Endpoint {
             return Ok(body);
         }
         let start = String::from_utf8_lossy(&body[..body.len().min(200)]).into_owned();
-        Err(format!("{target} answers {status}: {start}"))
+        Err(format!("{target} returned {status}: {start}"))
     }
 
     fn ask_json<T: DeserializeOwned>(
@@ -197,7 +198,7 @@ impl Endpoint {
                 }
                 Reply::Error(text) => Err(Garbage(String::from_utf8_lossy(text).into_owned())),
                 Reply::Bulk(None) | Reply::Number(_) | Reply::List(_) => {
-                    Err(Garbage("an answer that is no text".to_owned()))
+                    Err(Garbage("the response is not text".to_owned()))
                 }
             }
         })
@@ -279,10 +280,10 @@ impl Target {
         let led = ask_leaders(&endpoints, shape).map_err(|why| {
             let names: Vec<_> = endpoints.iter().map(|it| it.name.as_str()).collect();
             let what =
-                format!("{} did not say who leads: {}", names.join(", "), units::shown(&why));
+                format!("{} did not report the leaders: {}", names.join(", "), units::shown(&why));
             BenchError::unavailable(
                 what,
-                "see that the cluster is healthy, or leave out --route leader",
+                "check that the cluster is healthy, or omit --route leader",
             )
         })?;
         let names: BTreeSet<_> = led.iter().map(|(_, name)| name).collect();
@@ -315,15 +316,16 @@ impl Target {
 fn silent(who: &str, why: &str) -> BenchError {
     let wants_token = ["401", "NOAUTH", "WRONGPASS"].iter().any(|word| why.contains(word));
     let next = if wants_token {
-        "show the cluster's token by --token-file FILE"
+        "pass the cluster token with --token-file FILE"
     } else if ["tls-required", "TLS", "certificate"].iter().any(|word| why.contains(word)) {
-        "name the cluster's CA by --ca FILE, and nodes as their certificates do, without http://"
+        "pass the cluster's CA with --ca FILE, and use the host names in the certificates, without \
+         http://"
     } else if why.contains("MOVED") {
-        "ask who leads each key by --route leader"
+        "send each key to its leader with --route leader"
     } else {
-        "start a cluster, for instance by `steadfast dev`, or name one by --endpoint HOST:PORT"
+        "start a cluster with `steadfast dev`, or set --endpoint HOST:PORT"
     };
-    BenchError::unavailable(format!("{who} does not answer: {}", units::shown(why)), next)
+    BenchError::unavailable(format!("{who} does not respond: {}", units::shown(why)), next)
 }
 
 /// Slots, and the name of the server that leads them.
@@ -342,7 +344,7 @@ fn ask_leaders(endpoints: &[Endpoint], shape: &Shape) -> Result<Led, String> {
 /// Asks nodes of ours. One that has no replica of a shard does not know its leader, so others are asked, too.
 fn steadfast_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led, String> {
     let mut routings: Vec<Routing> = Vec::new();
-    let mut why = "nobody was asked".to_owned();
+    let mut why = "no server was contacted".to_owned();
     for endpoint in endpoints {
         match endpoint.ask_json("/v1/routing", token, "") {
             Ok(routing) => routings.push(routing),
@@ -371,7 +373,7 @@ fn steadfast_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led,
 
 /// Asks members of etcd which of them leads.
 fn etcd_leader(endpoints: &[Endpoint], token: Option<&str>) -> Result<String, String> {
-    let mut why = "none of them leads; name all members".to_owned();
+    let mut why = "none of them is the leader; list all members".to_owned();
     for endpoint in endpoints {
         match endpoint.ask_json::<serde_json::Value>("/v3/maintenance/status", token, "{}") {
             Ok(status) if status["leader"] == status["header"]["member_id"] => {
@@ -388,7 +390,7 @@ fn etcd_leader(endpoints: &[Endpoint], token: Option<&str>) -> Result<String, St
 fn redis_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led, String> {
     let mut request = token.map(|it| redis::command(&[b"AUTH", it.as_bytes()])).unwrap_or_default();
     request.extend_from_slice(&redis::command(&[b"CLUSTER", b"SLOTS"]));
-    let mut why = "nobody was asked".to_owned();
+    let mut why = "no server was contacted".to_owned();
     for endpoint in endpoints {
         let led = endpoint.round_trip(&request, |mut bytes| {
             if token.is_some() {
@@ -426,7 +428,7 @@ fn slots_of(reply: &Reply<'_>, asked: &Endpoint) -> Result<Led, String> {
         Some((slots, format!("{host}:{port}")))
     };
     let led: Option<Led> = ranges.iter().map(read).collect();
-    led.filter(|led| !led.is_empty()).ok_or_else(|| "no slots are led".to_owned())
+    led.filter(|led| !led.is_empty()).ok_or_else(|| "no slot has a leader".to_owned())
 }
 
 #[cfg(test)]

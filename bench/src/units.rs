@@ -38,7 +38,7 @@ pub(crate) fn size(text: &str) -> Result<usize, String> {
         _ => None,
     };
     let bytes = number.parse::<usize>().ok().zip(factor).and_then(|(n, by)| n.checked_mul(by));
-    bytes.ok_or_else(|| "write bytes, KiB or MiB, such as 256 or 4KiB".to_owned())
+    bytes.ok_or_else(|| "use bytes, KiB or MiB, such as 256 or 4KiB".to_owned())
 }
 
 /// Reads a whole number, which may have commas: `10,000,000`.
@@ -46,13 +46,13 @@ pub(crate) fn number(text: &str) -> Result<u64, String> {
     let digits = text.replace(',', "");
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let number = digits.parse().ok().filter(|_| is_number);
-    number.ok_or_else(|| "write a whole number, such as 100000 or 100,000".to_owned())
+    number.ok_or_else(|| "use a whole number, such as 100000 or 100,000".to_owned())
 }
 
 /// Reads a number of keys.
 pub(crate) fn keys(text: &str) -> Result<u64, String> {
     let is_good = |count: &u64| (1..=keys::COUNT_MAX).contains(count);
-    let bound = || format!("there may be 1 to {}", grouped(keys::COUNT_MAX));
+    let bound = || format!("it must be 1 to {}", grouped(keys::COUNT_MAX));
     number(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
 }
 
@@ -60,32 +60,32 @@ pub(crate) fn keys(text: &str) -> Result<u64, String> {
 pub(crate) fn up_to<const MAX: u64>(text: &str) -> Result<usize, String> {
     let count = number(text)?;
     let fits = usize::try_from(count).ok().filter(|_| (1..=MAX).contains(&count));
-    fits.ok_or_else(|| format!("there may be 1 to {}", grouped(MAX)))
+    fits.ok_or_else(|| format!("it must be 1 to {}", grouped(MAX)))
 }
 
 /// Reads a number of requests a second.
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
     let rate = text.replace(',', "").parse().ok();
     let rate = rate.filter(|rate: &f64| 0.0 < *rate && *rate <= RATE_MAX);
-    rate.ok_or_else(|| format!("write more than 0 and at most {RATE_MAX} requests a second"))
+    rate.ok_or_else(|| format!("it must be above 0 and at most {RATE_MAX} requests per second"))
 }
 
 /// Reads a part of a whole.
 pub(crate) fn share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| "write a number from 0 to 1, such as 0.95".to_owned())
+    share.ok_or_else(|| "use a number from 0 to 1, such as 0.95".to_owned())
 }
 
 /// Reads the exponent of Zipf's law.
 pub(crate) fn exponent(text: &str) -> Result<f64, String> {
     let exponent = text.parse().ok().filter(|it: &f64| 0.0 < *it && *it <= EXPONENT_MAX);
-    exponent.ok_or_else(|| format!("write more than 0 and at most {EXPONENT_MAX}, such as 0.99"))
+    exponent.ok_or_else(|| format!("it must be above 0 and at most {EXPONENT_MAX}, such as 0.99"))
 }
 
 /// Reads the size of a value.
 pub(crate) fn value_size(text: &str) -> Result<usize, String> {
     let is_good = |size: &usize| (1..=VALUE_BYTES_MAX).contains(size);
-    let bound = || "a value has 1 byte to 16MiB".to_owned();
+    let bound = || "a value must be 1 byte to 16MiB".to_owned();
     size(text).and_then(|size| Some(size).filter(is_good).ok_or_else(bound))
 }
 

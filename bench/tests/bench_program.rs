@@ -53,15 +53,15 @@ fn serve() -> (SocketAddr, Receiver<()>) {
 fn bench_exits_as_scripts_expect() {
     let silent = TcpListener::bind("127.0.0.2:0").expect("a port").local_addr().expect("one");
     let output = bench(&format!("--endpoint {silent}")).output().expect("it starts");
-    check(&output, 6, "does not answer");
+    check(&output, 6, "does not respond");
     check(&bench("--reads 2").output().expect("it starts"), 2, "from 0 to 1");
     check(&bench("--describe").output().expect("it starts"), 0, "\"zipf\"");
     let (address, _asks) = serve();
     let load = format!("--endpoint {address} --requests 50 --warm-up 0s --value-size 9");
     let output = bench(&format!("{load} --reads 0")).output().expect("it starts");
-    check(&output, 0, "50 right answers");
+    check(&output, 0, "50 correct responses");
     let output = bench(&format!("{load} --reads 1 --no-fill")).output().expect("it starts");
-    check(&output, 1, "another value than was written: 0 bytes");
+    check(&output, 1, "a value that differs from the one written: 0 bytes");
 }
 
 #[test]

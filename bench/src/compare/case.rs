@@ -152,7 +152,7 @@ impl Case {
 pub(crate) fn choose(only: &[String], kinds: &[Kind]) -> Result<Vec<Case>, String> {
     let unknown = only.iter().find(|name| CASES.iter().all(|case| case.name != **name));
     if let Some(name) = unknown {
-        return Err(format!("there is no load {name:?}"));
+        return Err(format!("unknown workload {name:?}"));
     }
     let players = |case: &Case| kinds.iter().filter(|kind| case.is_for(**kind)).count();
     let is_chosen = |case: &&Case| match only {
@@ -166,7 +166,9 @@ pub(crate) fn choose(only: &[String], kinds: &[Kind]) -> Result<Vec<Case>, Strin
     });
     match lacks {
         Some(lacks) => Err(lacks),
-        None if chosen.is_empty() => Err("none of these servers takes part in these".to_owned()),
+        None if chosen.is_empty() => {
+            Err("none of these servers supports these workloads".to_owned())
+        }
         None => Ok(chosen),
     }
 }
@@ -193,7 +195,7 @@ mod tests {
     #[test]
     fn loads_that_cannot_be_are_refused() {
         let kinds = [Kind::Steadfast];
-        for (only, why) in [("http", "no load"), ("http-put-half", "needs http-put")] {
+        for (only, why) in [("http", "unknown workload"), ("http-put-half", "needs http-put")] {
             let error = names(&[only], &kinds).expect_err(only);
             assert!(error.contains(why), "{error}");
         }

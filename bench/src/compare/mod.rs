@@ -436,7 +436,7 @@ impl Comparison {
             }
         }
         if !failures.is_empty() {
-            text += &format!("\nfailed, and counted nowhere else:\n{failures}");
+            text += &format!("\nfailed requests (excluded from the results):\n{failures}");
         }
         text
     }

@@ -164,7 +164,7 @@ impl Load {
             let (kind, example) = (units::shown(kind), units::shown(&failure.example));
             what += &format!("\n    {} x {kind}: {example}", grouped(failure.count));
         }
-        Err(BenchError::unavailable(what, "see that the servers are healthy, then try again"))
+        Err(BenchError::unavailable(what, "check that the servers are healthy, then try again"))
     }
 
     /// Puts the load on `target` until its end, or until `stop`. `watch` is told of each point.
@@ -220,7 +220,7 @@ impl Load {
         let (tally, points) = gathering.end();
         let ended = ended.into_iter().collect::<io::Result<Vec<_>>>().map_err(|error| {
             BenchError::unexpected(
-                format!("a thread cannot wait for answers: {error}"),
+                format!("a thread cannot poll its connections: {error}"),
                 "try again",
             )
         })?;
@@ -521,7 +521,10 @@ mod tests {
         fill(&target);
         let forged = run(&reads, &target).tally;
         assert_eq!((forged.right(), forged.wrong()), (0, 100));
-        assert_eq!(forged.failures.keys().collect::<Vec<_>>(), ["another value than was written"]);
+        assert_eq!(
+            forged.failures.keys().collect::<Vec<_>>(),
+            ["a value that differs from the one written"]
+        );
     }
 
     #[test]
@@ -562,7 +565,7 @@ mod tests {
         let load = Load { shape, reads: 0.0, depth: 1, rate: Some(1_000.0), length, ..load() };
         let tally = run(&load, &target).tally;
         assert_eq!(tally.right() + tally.wrong(), 100, "{:?}", tally.failures);
-        assert!(tally.failures.contains_key("no answer within 200 ms"), "{:?}", tally.failures);
+        assert!(tally.failures.contains_key("no response within 200 ms"), "{:?}", tally.failures);
         assert!(tally.failures.contains_key("never sent"), "{:?}", tally.failures);
     }
 

@@ -163,7 +163,7 @@ impl<'a> Worker<'a> {
     }
 
     fn no_answer(&self) -> Wrong {
-        Wrong::new(format!("no answer within {}", units::latency(self.plan.timeout)), "")
+        Wrong::new(format!("no response within {}", units::latency(self.plan.timeout)), "")
     }
 
     /// Has idle clients ask, as far as requests are due.
@@ -307,7 +307,8 @@ impl<'a> Worker<'a> {
         let (mut at, mut closes) = (0, is_last);
         while let Some((asked, due)) = client.asked.front().copied() {
             let answer = wire.answer(&bytes[at..], asked);
-            let answer = answer.map_err(|Garbage(what)| Wrong::new("a malformed answer", what))?;
+            let answer =
+                answer.map_err(|Garbage(what)| Wrong::new("a malformed response", what))?;
             let Some(answer) = answer else {
                 if is_joined {
                     joined.drain(..at);
@@ -325,7 +326,7 @@ impl<'a> Worker<'a> {
             counts.count(&mut self.tally, (asked, due), answer.verdict, held);
         }
         if at < bytes.len() {
-            return Err(Wrong::new("more answers than requests", ""));
+            return Err(Wrong::new("more responses than requests", ""));
         }
         if closes {
             client.close(client.at);
@@ -386,7 +387,7 @@ impl Counts {
                 tally.absent += u64::from(measured <= due);
             }
             (_, Verdict::Absent, _) => {
-                let wrong = Wrong::new("no such key", "it was written before");
+                let wrong = Wrong::new("no such key", "it was written earlier");
                 tally.failed(&wrong, u64::from(measured <= due));
             }
             (_, Verdict::Wrong(wrong), _) => tally.failed(&wrong, u64::from(measured <= due)),
@@ -397,7 +398,7 @@ impl Counts {
 /// Returns what a connection that broke is counted as.
 fn broken(error: &io::Error) -> Wrong {
     if error.kind() == ErrorKind::UnexpectedEof {
-        return Wrong::new("the connection was closed", "before the answer");
+        return Wrong::new("the connection was closed", "before the response");
     }
     Wrong::new("the connection broke", error.to_string())
 }

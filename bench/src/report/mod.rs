@@ -203,7 +203,7 @@ impl Report {
         };
         let cut = if self.interrupted { "interrupted; until then " } else { "" };
         format!(
-            "{cut}{right} right answers in {} s{absent}; {failed} failed",
+            "{cut}{right} correct responses in {} s{absent}; {failed} failed",
             digits3(self.seconds)
         )
     }
@@ -242,16 +242,17 @@ impl Asked {
         };
         let route = if self.route == Route::Leader { ", each key at its leader" } else { "" };
         let pace = match self.rate {
-            None => "each as fast as it is answered".to_owned(),
+            None => "as fast as possible".to_owned(),
             Some(rate) => {
-                format!("{} requests/s due whatever happens", grouped(units::whole(rate)))
+                format!("fixed rate of {} requests/s", grouped(units::whole(rate)))
             }
         };
         let depth = match self.depth {
             1 => String::new(),
             depth => format!(" with {depth} requests at a time"),
         };
-        let zipf = self.zipf.map(|zipf| format!(" by Zipf's law ({zipf})")).unwrap_or_default();
+        let zipf =
+            self.zipf.map(|zipf| format!(" in a Zipf distribution ({zipf})")).unwrap_or_default();
         format!(
             "{protocol} at {}{route}: {} clients{depth}, {pace}\n{} keys{zipf}, values of {} bytes, {:.0} % \
              reads",
@@ -268,13 +269,14 @@ impl Generator {
     fn to_text(self) -> String {
         let Self { processors, busiest_thread, machine_processors, machine_busy } = self;
         let mut text = format!(
-            "the load generator took {} of {machine_processors} processors; this machine was {:.0} % busy\n",
+            "the load generator used {} of {machine_processors} processors; this machine was \
+             {:.0} % busy\n",
             digits3(processors),
             100.0 * machine_busy
         );
         if BUSY_MAX < busiest_thread {
             text +=
-                "its busiest thread had no time left, so the servers may do more: try --threads\n";
+                "its busiest thread was saturated, so the servers may handle more: try --threads\n";
         }
         text
     }
@@ -362,12 +364,13 @@ pub(crate) mod tests {
         let text = example().to_text();
         let words = text.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
         for part in [
-            "HTTP at 127.0.0.1:7301, <b>&:7302, each key at its leader: 64 clients, 20,000 requests/s due",
-            "100,000 keys by Zipf's law (0.99), values of 256 bytes, 90 % reads",
+            "HTTP at 127.0.0.1:7301, <b>&:7302, each key at its leader: 64 clients, fixed \
+             rate of 20,000",
+            "100,000 keys in a Zipf distribution (0.99), values of 256 bytes, 90 % reads",
             "\nall 10,000 ",
-            "99,999 right answers in 10.0 s, 3 of them without a value; 12 failed",
+            "99,999 correct responses in 10.0 s, 3 of them without a value; 12 failed",
             "12 503 no-leader: shard s3 has \\x1b[31m<none>",
-            "the load generator took 0.95 of 2 processors; this machine was 98 % busy",
+            "the load generator used 0.95 of 2 processors; this machine was 98 % busy",
             "try --threads",
         ] {
             assert!(words.contains(part), "no {part:?} in\n{text}");

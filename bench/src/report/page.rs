@@ -68,7 +68,7 @@ fn failures(report: &Report) -> String {
     });
     let rows: String = rows.collect();
     format!(
-        "<h2>Failed</h2>\n<table><tr><th>What<th>How often<th class=\"text\">For instance\n{rows}</table>\n"
+        "<h2>Failed</h2>\n<table><tr><th>Error<th>Count<th class=\"text\">Example\n{rows}</table>\n"
     )
 }
 
@@ -114,7 +114,7 @@ fn plots(report: &Report) -> String {
         let marks = marks.filter(|mark| mark.at <= last).collect();
         let quantiles = Axis { from: 0.0, to: last, is_logarithmic: false, marks };
         let (names, plot) = (legend(lines), plot(&quantiles, "of requests", &latency, lines));
-        plots += &format!("<h2>So many were answered within</h2>\n<p>{names}</p>\n{plot}");
+        plots += &format!("<h2>Latency percentiles</h2>\n<p>{names}</p>\n{plot}");
     }
     plots
 }
@@ -155,7 +155,7 @@ fn table(report: &Report) -> String {
         format!("<tr><td>{name}<td>{count}<td>{rate}{}\n", cells.collect::<String>())
     });
     let rows: String = rows.collect();
-    format!("<h2>All of it</h2>\n<table><tr><th><th>answers<th>a second{names}\n{rows}</table>\n")
+    format!("<h2>Summary</h2>\n<table><tr><th><th>responses<th>per second{names}\n{rows}</table>\n")
 }
 
 /// Writes a quantile as its percentile: 99.9.

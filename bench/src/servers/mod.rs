@@ -80,7 +80,7 @@ impl<'a> Site<'a> {
         if kind.is_ok_and(|kind| IN_MEMORY.contains(&kind)) {
             let what =
                 format!("{} is in memory, so no write would wait for a disk", parent.display());
-            return Err(BenchError::usage(what, "name a directory on a disk by --dir DIR"));
+            return Err(BenchError::usage(what, "choose a directory on a disk with --dir DIR"));
         }
         Ok(Self { scratch, stop })
     }
@@ -107,8 +107,8 @@ impl<'a> Site<'a> {
             Ok(times)
         };
         let times = probe().map_err(|error: std::io::Error| {
-            let what = format!("the disk under {} fails: {error}", self.scratch.path.display());
-            BenchError::unexpected(what, "name a directory on another one by --dir DIR")
+            let what = format!("I/O error under {}: {error}", self.scratch.path.display());
+            BenchError::unexpected(what, "choose a directory on another disk with --dir DIR")
         })?;
         let us = |quantile| times.value_at_quantile(quantile) as f64 / 1e3;
         Ok(Disk { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
@@ -141,7 +141,7 @@ impl<'a> Site<'a> {
                     format!("{what}, but not within {} s: {missing}", STARTUP_TIMEOUT / SECOND);
                 return Err(BenchError::unavailable(
                     what,
-                    "see whether the machine is busy, then try again",
+                    "check whether the machine is busy, then try again",
                 ));
             }
             clock::pause(POLL_INTERVAL);
@@ -151,7 +151,7 @@ impl<'a> Site<'a> {
     /// Fails if interrupted.
     pub(crate) fn check_interrupted(&self) -> Result<(), BenchError> {
         if self.stop.load(Ordering::Relaxed) {
-            let next = "start it again; all servers that were started for it are ended";
+            let next = "run it again; all servers that it started were stopped";
             return Err(BenchError::unexpected("interrupted", next));
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Fleet {
                 && listener.route.is_none_or(|only| only == route)
         };
         let listener = self.listeners.iter().find(fits).ok_or_else(|| {
-            BenchError::usage(format!("{} does not speak {protocols:?}", self.name), "see --help")
+            BenchError::usage(format!("{} does not support {protocols:?}", self.name), "see --help")
         })?;
         // Servers that stand alone, and followers that only copy, have nobody to route to.
         let leads = matches!(self.kind, Kind::Steadfast | Kind::Etcd) && route == Route::Leader;
@@ -201,7 +201,7 @@ impl Fleet {
     pub(crate) fn usage(&self) -> Result<Usage, BenchError> {
         let pids: Vec<_> = self.servers.iter().map(Server::pid).collect();
         Usage::of(&pids)
-            .map_err(|error| BenchError::unexpected(error, "see whether a server has ended"))
+            .map_err(|error| BenchError::unexpected(error, "check whether a server has exited"))
     }
 
     /// Returns how often their logs were synced so far, if they say so.
@@ -231,7 +231,9 @@ fn ports(count: u16) -> Result<u16, BenchError> {
     let mut random = rand::rng();
     let mut bases = (0..1_000).map(|_| random.random_range(PORTS.start..PORTS.end - count));
     let free = bases.find(|base| (*base..base + count).all(is_free));
-    free.ok_or_else(|| BenchError::unexpected("no ports are free", "end what listens: ss -ltnp"))
+    free.ok_or_else(|| {
+        BenchError::unexpected("no ports are free", "free some ports; list them with ss -ltnp")
+    })
 }
 
 /// What servers are.
@@ -294,10 +296,10 @@ impl FromStr for Spec {
             match key {
                 "binary" => spec.binary = Some(value.into()),
                 _ if kind != Kind::Steadfast => {
-                    return Err(format!("{} takes binary=PATH alone", kind.name()));
+                    return Err(format!("{} takes only binary=PATH", kind.name()));
                 }
                 "shards" => spec.shards = value.parse().map_err(no_number)?,
-                "tls" => spec.tls = value.parse().or(Err("tls is true or false"))?,
+                "tls" => spec.tls = value.parse().or(Err("tls must be true or false"))?,
                 "eviction" => spec.eviction = Some(value.to_owned()),
                 "nodes" => spec.nodes = value.parse().map_err(no_number)?,
                 _ => {
@@ -307,7 +309,7 @@ impl FromStr for Spec {
             }
         }
         if spec.shards == 0 || !matches!(spec.nodes, 1 | 3..=9) {
-            return Err("there are 1 node or 3 to 9, and at least one shard".to_owned());
+            return Err("nodes must be 1, or 3 to 9, and shards at least 1".to_owned());
         }
         Ok(spec)
     }

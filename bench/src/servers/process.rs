@@ -112,8 +112,8 @@ impl Server {
         let said = String::from_utf8_lossy(&said);
         let lines: Vec<_> = said.lines().collect();
         let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n    ");
-        let what = format!("{} has ended ({status}). It said last:\n    {last}", self.name());
-        Some(BenchError::unexpected(what, "see whether it runs by itself, then try again"))
+        let what = format!("{} has exited ({status}). Its last output:\n    {last}", self.name());
+        Some(BenchError::unexpected(what, "check that it runs on its own, then try again"))
     }
 
     /// Stops it gracefully and waits.
@@ -134,16 +134,19 @@ impl Drop for Server {
 /// Execs a program that dies with process `parent`. Returns only on error.
 pub(crate) fn hold(parent: i32, program: &[OsString]) -> BenchError {
     let [program, arguments @ ..] = program else {
-        return BenchError::usage("there is no program", "this is for steadfast bench alone");
+        return BenchError::usage(
+            "no program given",
+            "this is for internal use by steadfast bench",
+        );
     };
     let bound = set_parent_process_death_signal(Some(Signal::KILL));
     let is_late = getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(parent);
     let error = match bound {
-        Ok(()) if is_late => io::Error::other("whoever wanted it is gone"),
+        Ok(()) if is_late => io::Error::other("the parent process has exited"),
         Ok(()) => Command::new(program).args(arguments).exec(),
         Err(error) => error.into(),
     };
-    let next = "see that it is installed";
+    let next = "check that it is installed";
     BenchError::unexpected(format!("{} cannot be run: {error}", program.display()), next)
 }
 
@@ -164,8 +167,8 @@ impl Scratch {
             Ok((holder, line))
         };
         let refused = |why: &str| {
-            let what = format!("no directory can be made in {}{why}", parent.display());
-            BenchError::usage(what, "name one that you may write to by --dir DIR")
+            let what = format!("cannot create a directory in {}{why}", parent.display());
+            BenchError::usage(what, "choose a writable one with --dir DIR")
         };
         let started = start().map_err(|error: io::Error| refused(&format!(": {error}")));
         let (mut holder, mut line) = started?;
@@ -188,7 +191,7 @@ impl Drop for Scratch {
 pub(crate) fn scratch(parent: &OsStr) -> Result<(), BenchError> {
     let made = tempfile::Builder::new().prefix("steadfast-bench-").tempdir_in(parent);
     let made =
-        made.map_err(|error| BenchError::usage(error.to_string(), "name another directory"))?;
+        made.map_err(|error| BenchError::usage(error.to_string(), "choose another directory"))?;
     let path = made.keep();
     let mut said = io::stdout().lock();
     let line = [path.as_os_str().as_bytes(), b"\n"].concat();

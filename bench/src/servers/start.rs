@@ -19,7 +19,7 @@ use crate::{machine, units};
 /// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
 pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     let program =
-        program(spec, "steadfast", "build it, or name it by --with steadfast:binary=PATH")?;
+        program(spec, "steadfast", "build it, or set its path with --with steadfast:binary=PATH")?;
     let base = ports(4 * spec.nodes)?;
     let at = |kind: u16| -> Vec<String> {
         let port = |node| format!("127.0.0.1:{}", base + kind * spec.nodes + node);
@@ -59,7 +59,7 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
         servers.push(Server::start(Start { name, program, arguments, environment, folder })?);
     }
     let endpoints = resolve(&http)?;
-    site.until(&mut servers, "the nodes should answer", || {
+    site.until(&mut servers, "the nodes should respond", || {
         endpoints.iter().try_for_each(|node| node.ask("/livez", None, "").map(drop))
     })?;
     let shards = spec.shards.to_string();
@@ -68,7 +68,7 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
     init.extend(spec.eviction.iter().flat_map(|policy| ["--eviction", policy]));
     command(&program, &connect, &init)?;
     command(&program, &connect, &["cluster", "wait", "--for", "healthy"])?;
-    site.until(&mut servers, "all shards should be led by the node that is preferred", || {
+    site.until(&mut servers, "every shard should have its preferred leader", || {
         settled(&endpoints[0], spec.shards)
     })?;
     let listener = |protocol, route, endpoints| Listener { protocol, route, endpoints };
@@ -100,7 +100,7 @@ fn command(program: &Path, connect: &[String], words: &[&str]) -> Result<(), Ben
     }
     let failed = |why: &str| {
         let what = format!("`steadfast {}` failed: {}", words.join(" "), units::shown(why));
-        BenchError::unexpected(what, "see whether `steadfast dev` works, then try again")
+        BenchError::unexpected(what, "check that `steadfast dev` works, then try again")
     };
     let output = command.output().map_err(|error| failed(&error.to_string()))?;
     if output.status.success() {
@@ -182,7 +182,7 @@ pub(super) fn bare(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     let start = Start { name: name.clone(), program, arguments, environment, folder };
     let mut servers = vec![Server::start(start)?];
     let endpoints = endpoints(&[address])?;
-    site.until(&mut servers, "the bare server should answer", || {
+    site.until(&mut servers, "the bare server should respond", || {
         endpoints[0].ask("/livez", None, "").map(drop)
     })?;
     let listeners = vec![Listener { protocol: Protocol::Http, route: None, endpoints }];
@@ -191,14 +191,14 @@ pub(super) fn bare(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
 
 /// Gracefully restarts the last server of a steadfast fleet.
 pub(super) fn again(fleet: &mut Fleet, site: &Site<'_>) -> Result<Nanos, BenchError> {
-    let none = || BenchError::usage("only nodes of steadfast are started again", "see --help");
+    let none = || BenchError::usage("only steadfast nodes can be restarted", "see --help");
     let endpoint = fleet.listeners.first().and_then(|listener| listener.endpoints.last()).cloned();
     let (server, endpoint) = fleet.servers.last_mut().zip(endpoint).ok_or_else(none)?;
     if fleet.kind != Kind::Steadfast {
         return Err(none());
     }
     server.stop().map_err(|error| {
-        BenchError::unexpected(format!("{} cannot be ended: {error}", server.name()), "try again")
+        BenchError::unexpected(format!("{} cannot be stopped: {error}", server.name()), "try again")
     })?;
     let began = clock::now();
     server.start_again()?;

@@ -58,7 +58,7 @@ pub(super) fn answer(
         Verdict::Wrong(http::refused(&response))
     } else if !body.starts_with(b"{\"header\":") {
         let text = String::from_utf8_lossy(&body[..body.len().min(100)]);
-        Verdict::Wrong(Wrong::new("not an answer of etcd", text))
+        Verdict::Wrong(Wrong::new("not an etcd response", text))
     } else if let Asked::Read(key) = asked {
         match value_in(body) {
             Some(value) if is_value(value, &key) => Verdict::Right,

@@ -13,7 +13,7 @@ use crate::keys::{DIGITS, Digits, PREFIX};
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// What reads are counted as that found something else.
-pub(crate) const OTHER_VALUE: &str = "another value than was written";
+pub(crate) const OTHER_VALUE: &str = "a value that differs from the one written";
 
 /// An answer.
 #[derive(Debug)]
@@ -126,7 +126,7 @@ pub(crate) fn response(bytes: &[u8]) -> Result<Option<Response<'_>>, Garbage> {
             None => return Ok(None),
         },
         Body::Unknown => {
-            return Err(Garbage("an answer that does not say how long it is".to_owned()));
+            return Err(Garbage("a response without a length".to_owned()));
         }
     };
     Ok(Some(Response { status, body, length: at + length, closes }))
@@ -166,7 +166,7 @@ fn response_head(bytes: &[u8]) -> Result<Option<(u16, Body, bool, usize)>, Garba
         at += end + 1;
     }
     if HEAD_BYTES_MAX < bytes.len() {
-        return Err(Garbage("an answer whose head does not end".to_owned()));
+        return Err(Garbage("a response with oversized headers".to_owned()));
     }
     Ok(None)
 }

@@ -202,7 +202,7 @@ impl Wire {
             Protocol::Redis => redis::answer(bytes, asked, self),
         }?;
         if answer.is_none() && self.value.sent.len() + ANSWER_REST_BYTES_MAX < bytes.len() {
-            return Err(Garbage("an answer without end".to_owned()));
+            return Err(Garbage("an oversized response".to_owned()));
         }
         Ok(answer)
     }
@@ -432,7 +432,7 @@ mod tests {
         assert_eq!(kind(Protocol::Redis, "+OK\r\n", read).0, "an unexpected reply");
         assert_eq!(
             kind(Protocol::Etcd, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", read).0,
-            "not an answer of etcd"
+            "not an etcd response"
         );
     }
 

@@ -91,7 +91,7 @@ pub(super) fn answer(bytes: &[u8], asked: Asked, wire: &Wire) -> Result<Option<A
             if u64::try_from(have).is_ok_and(|have| replicas <= have) {
                 Verdict::Right
             } else {
-                let have = format!("{have} of {replicas} have it in time");
+                let have = format!("{have} of {replicas} acknowledged in time");
                 Verdict::Wrong(Wrong::new("too few replicas", have))
             }
         }
