@@ -92,13 +92,13 @@ pub(crate) fn run(flags: &Flags) -> anyhow::Result<()> {
     let made = make(flags)?;
     let Flags { dir, days, .. } = flags;
     let mut text = format!("in {}:\n", dir.display());
-    text += "  ca.pem  for all: --tls-ca of nodes, --ca of clients\n";
+    text += "  ca.pem  for --tls-ca on nodes and --ca on clients\n";
     for (name, flag) in made {
         text += &format!("  {name}  {flag}, for {days} days\n");
     }
-    text += "  ca.key  signs more: keep it where no node runs\n";
+    text += "  ca.key  signs new certificates: keep it off the nodes\n";
     let written = std::io::stdout().lock().write_all(text.as_bytes());
-    written.context("the files are made, and that cannot be printed")
+    written.context("the files were created, but printing the summary failed")
 }
 
 impl LocalCertificates {
@@ -119,7 +119,7 @@ fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
         holders.chain(flags.clients.iter().map(|it| Subject::Client(it))).collect();
     check(&holders)?;
     let dir = &flags.dir;
-    fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let ca = ca(dir, flags.new_ca)?;
     let mut made = Vec::new();
     for holder in holders {
@@ -138,7 +138,7 @@ fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
 /// Rejects names that are invalid in a certificate or would share a file.
 fn check(holders: &[Subject<'_>]) -> anyhow::Result<()> {
     if holders.is_empty() {
-        bail!("for whom? Name the hosts of the nodes: steadfast certs db1.example db2.example");
+        bail!("no hosts given; list the nodes' hosts: steadfast certs db1.example db2.example");
     }
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     let mut files = BTreeSet::new();
@@ -152,13 +152,14 @@ fn check(holders: &[Subject<'_>]) -> anyhow::Result<()> {
                 name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.bytes().all(plain);
             if !is_name && name.parse::<IpAddr>().is_err() {
                 bail!(
-                    "{name:?} is no host name and no IP address; leave ports out. Nothing was made"
+                    "{name:?} is not a host name or IP address; omit the port. Nothing was created"
                 );
             }
         }
         if !files.insert(file.clone()) || file == "ca" {
             bail!(
-                "two files would be {file}.pem: give each node and client a name of its own. Nothing was made"
+                "two files would be named {file}.pem: use a unique name for each node and client. \
+                 Nothing was created"
             );
         }
     }
@@ -177,10 +178,10 @@ fn ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static, KeyPair>> {
     };
     if !is_new && before.is_some() {
         let key = fs::read_to_string(&secret).with_context(|| {
-            format!("{} cannot be read, and without it this CA signs nothing", secret.display())
+            format!("{} cannot be read; the CA needs it to sign certificates", secret.display())
         })?;
-        let key =
-            KeyPair::from_pem(&key).with_context(|| format!("{} is no key", secret.display()))?;
+        let key = KeyPair::from_pem(&key)
+            .with_context(|| format!("{} is not a private key", secret.display()))?;
         return Ok(Issuer::new(ca_params(&key)?, key));
     }
     let key = new_key()?;

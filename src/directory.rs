@@ -23,21 +23,21 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
     // From here on, new files are private to this user.
     umask(Mode::from_raw_mode(OTHERS));
     match fs::create_dir(data) {
-        Ok(()) => tracing::info!(data = %data.display(), "made the data directory"),
+        Ok(()) => tracing::info!(data = %data.display(), "created the data directory"),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) => {
             let shown = data.display();
             return Err(error).with_context(|| {
                 format!(
-                    "the data directory {shown} is missing and cannot be made; nothing was \
-                     started. Is its disk mounted? Make the directory above it, or give another \
+                    "the data directory {shown} is missing and cannot be created; nothing was \
+                     started. Is its disk mounted? Create its parent directory, or choose another \
                      with --data"
                 )
             });
         }
     }
     if !data.is_dir() {
-        bail!("{} is no directory; give another with --data", data.display());
+        bail!("{} is not a directory; choose another with --data", data.display());
     }
     if let Err(error) = restrict(data) {
         let data = data.display();
@@ -56,7 +56,7 @@ fn restrict(data: &Path) -> io::Result<()> {
     if is_open(&metadata) && metadata.uid() == geteuid().as_raw() {
         if !is_for_a_node(data)? {
             return Err(io::Error::other(
-                "the directory holds other files, too, so it was left as it is",
+                "the directory also holds other files, so it was left unchanged",
             ));
         }
         fs::set_permissions(data, Permissions::from_mode(0o700))?;
@@ -139,7 +139,7 @@ mod tests {
         fs::write(root.path().join("somebody's"), "x").expect("there is room");
         open_to_all(root.path(), 0o777);
         let error = restrict(root.path()).expect_err("it is said");
-        assert!(error.to_string().contains("left as it is"), "{error}");
+        assert!(error.to_string().contains("left unchanged"), "{error}");
         assert_eq!(mode(root.path()), 0o777);
     }
 }

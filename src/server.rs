@@ -50,7 +50,7 @@ pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
     let config = Config::load(flags, std::env::vars_os(), container_bytes)?;
     if let Some(limit_bytes) = config.memory_limit_bytes {
         let data_bytes_max = config.settings.memory_bytes_max;
-        tracing::info!(limit_bytes, data_bytes_max, "the memory of this node has a limit");
+        tracing::info!(limit_bytes, data_bytes_max, "memory limit in effect");
         if let Some(warning) = memory::misfit(limit_bytes, &config.settings) {
             tracing::warn!("{warning}");
         }
@@ -61,15 +61,10 @@ pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("the system gives no event queue")?;
-    let seed = getrandom::u64().context("the system gives no randomness")?;
+        .context("cannot start the async runtime")?;
+    let seed = getrandom::u64().context("cannot get random bytes from the OS")?;
     let (threads, others) = Threads::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
-        .with_context(|| {
-            format!(
-                "the system does not give {} threads; ask for fewer with --threads",
-                config.threads
-            )
-        })?;
+        .with_context(|| format!("cannot start {} threads; lower --threads", config.threads))?;
     let ended = runtime.block_on(with_seed(seed, serve(config, tls, files, threads)));
     drop(others);
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
@@ -81,7 +76,7 @@ fn become_a_mutant() -> Result<(), mutant::Refused> {
     let Some(mutant) = Mutant::chosen()? else { return Ok(()) };
     tracing::warn!(
         mutant = mutant.name(),
-        "THIS NODE IS BROKEN ON PURPOSE and lies about its data: {}; unset {} for one that does not",
+        "THIS NODE IS BROKEN ON PURPOSE and returns wrong data: {}; unset {} for a correct node",
         mutant.lie(),
         mutant::ENV
     );
@@ -92,10 +87,10 @@ fn become_a_mutant() -> Result<(), mutant::Refused> {
 /// and the log is crash-safe.
 fn die_with_parent(parent: i32) -> anyhow::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))
-        .context("the system does not end this process with its parent")?;
+        .context("cannot set this process to exit with its parent")?;
     // The parent may already be dead.
     if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent) {
-        bail!("process {parent}, for which this node was to run, is gone");
+        bail!("the parent process {parent} has exited");
     }
     Ok(())
 }
@@ -108,7 +103,7 @@ fn raise_file_limit() -> Option<u64> {
     match setrlimit(Resource::Nofile, raised) {
         Ok(()) => raised.current,
         Err(error) => {
-            tracing::warn!(%error, ?limit, "the number of open files cannot be raised");
+            tracing::warn!(%error, ?limit, "cannot raise the open file limit");
             limit.current
         }
     }
@@ -142,7 +137,7 @@ async fn serve(
         node = starting => node?,
         name = stop.next() => {
             // Startup is safe to interrupt at any point.
-            tracing::info!("{name} during the start: stopped");
+            tracing::info!("{name} during startup: stopped");
             return Ok(());
         }
     };
@@ -171,23 +166,28 @@ async fn serve(
     }
     notify_systemd(&NotifyState::Ready);
     tokio::select! {
-        why = node.failed() => bail!("this node must not go on and has stopped: {why}"),
-        why = server.failed() => bail!("no client can connect any more: {why}"),
-        () = any_failed(&mut redis) => bail!("no Redis client can connect any more"),
+        why = node.failed() => bail!("this node has stopped after a fatal error: {why}"),
+        why = server.failed() => bail!("the HTTP listener failed: {why}"),
+        () = any_failed(&mut redis) => bail!("the Redis listener failed"),
         name = stop.next() => tracing::info!("{name}: stopping"),
     }
     notify_systemd(&NotifyState::Stopping);
     tokio::select! {
         () = shutdown(server, redis, &node) => Ok(()),
-        name = stop.next() => bail!("{name} again: stopped at once, leadership not handed over"),
+        name = stop.next() => bail!("{name} again: stopped at once, without \
+             transferring leadership"),
     }
 }
 
 fn open_audit_log(config: &Config) -> anyhow::Result<Audit> {
     let Some(path) = &config.audit_log else { return Ok(Audit::default()) };
     Audit::to_file(path.clone()).with_context(|| {
-format!("the audit log {} cannot be written, so the node did not start; create its folder, or give another --audit-log", path.display())
-})
+        format!(
+            "the audit log {} cannot be written, so the node did not start; create its \
+             directory, or choose another --audit-log",
+            path.display()
+        )
+    })
 }
 
 /// Listens for Redis clients, if configured.
@@ -215,9 +215,10 @@ fn what_next(config: &Config) -> String {
     let Config { peer_advertise: peer, http_advertise: http, .. } = config;
     let scheme = config.scheme();
     format!(
-        "this node belongs to no cluster yet; when all nodes run, found one: steadfast cluster init \
-         --endpoint {scheme}://{http} --node {peer} --node PEER_HOST:PORT --node PEER_HOST:PORT; or add it \
-         to one that there is: steadfast node add {peer} --endpoint {scheme}://HOST:PORT"
+        "this node belongs to no cluster yet; once all nodes are running, bootstrap one: steadfast \
+         cluster init --endpoint {scheme}://{http} --node {peer} --node PEER_HOST:PORT --node \
+         PEER_HOST:PORT; or add it to an existing one: steadfast node add {peer} --endpoint \
+         {scheme}://HOST:PORT"
     )
 }
 
@@ -236,7 +237,7 @@ async fn shutdown(server: Server, redis: Vec<resp::Server>, node: &Node) {
 /// for that.
 fn notify_systemd(state: &NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(std::slice::from_ref(state)) {
-        tracing::warn!(%error, %state, "the service manager cannot be told");
+        tracing::warn!(%error, %state, "cannot notify the service manager");
     }
 }
 
@@ -258,8 +259,8 @@ fn node_config(config: Config) -> NodeConfig {
 fn seams(data: &Path, tls: Option<Tls>, threads: Threads) -> anyhow::Result<Seams> {
     let snapshots = SledSnapshots::open(&data.join("snapshots")).with_context(|| {
         format!(
-            "the data directory {} cannot be used for snapshots; no data was changed; see that \
-                 this user may write there, or give another with --data",
+            "the data directory {} cannot be used for snapshots; no data was changed; check its \
+             permissions, or choose another with --data",
             data.display()
         )
     })?;
@@ -277,11 +278,10 @@ fn seams(data: &Path, tls: Option<Tls>, threads: Threads) -> anyhow::Result<Seam
 
 /// Ignores SIGHUP, which is sent when a terminal closes and by tools that expect a reload.
 fn ignore_sighup() -> anyhow::Result<()> {
-    let mut hangups =
-        signal(SignalKind::hangup()).context("the system lets no signal be handled")?;
+    let mut hangups = signal(SignalKind::hangup()).context("cannot install signal handlers")?;
     drop(spawn(async move {
         while hangups.recv().await.is_some() {
-            tracing::info!("SIGHUP: nothing changes; settings are read at the start alone");
+            tracing::info!("SIGHUP ignored: settings are read only at startup");
         }
     }));
     Ok(())
@@ -295,7 +295,7 @@ struct Stop {
 
 impl Stop {
     fn new() -> anyhow::Result<Self> {
-        let listen = |kind| signal(kind).context("the system lets no signal be handled");
+        let listen = |kind| signal(kind).context("cannot install signal handlers");
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,

@@ -34,8 +34,8 @@ pub(crate) fn export(export: &Export) -> Result<Output, CommandError> {
     {
         let (first, other) = (first.path().display(), other.path().display());
         return Err(CommandError::Usage {
-            what: format!("{first} and {other} are of different clusters"),
-            advice: "export each cluster by itself".to_owned(),
+            what: format!("{first} and {other} belong to different clusters"),
+            advice: "export each cluster separately".to_owned(),
         });
     }
     let mut done = Stopped { file: export.file().map(Path::to_owned), ..Stopped::default() };
@@ -142,8 +142,8 @@ impl Scratch {
         let path = std::env::temp_dir().join(format!("steadfast-export-{}", std::process::id()));
         let made = DirBuilder::new().mode(0o700).create(&path);
         made.map_err(|error| CommandError::Usage {
-            what: format!("{} cannot be made: {error}", path.display()),
-            advice: "TMPDIR=DIR names a directory with room for a copy of the largest snapshot"
+            what: format!("cannot create {}: {error}", path.display()),
+            advice: "set TMPDIR to a directory with room for a copy of the largest snapshot"
                 .to_owned(),
         })?;
         Ok(Self(path))
@@ -153,7 +153,11 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "copies of snapshots stay there");
+            tracing::warn!(
+                path = %self.0.display(),
+                %error,
+                "cannot remove temporary snapshot copies"
+            );
         }
     }
 }

@@ -136,7 +136,7 @@ mod tests {
         let text = suggestion(typed);
         let tips: Vec<_> =
             text.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
-        assert_eq!(tips, [format!("here it is `{tip}`")], "{text}");
+        assert_eq!(tips, [format!("use `{tip}`")], "{text}");
     }
 
     #[test]

@@ -150,7 +150,7 @@ fn write(lines: &Receiver<Line>, mut output: impl Write, state: &State) {
         let lost = state.lost.swap(0, Ordering::Relaxed);
         let told = match lost {
             0 => Ok(()),
-            _ => writeln!(output, "({lost} lines are missing here: they could not be written)"),
+            _ => writeln!(output, "({lost} log lines were dropped: they could not be written)"),
         };
         if told.and_then(|()| output.write_all(&text)).is_err() {
             state.lost.fetch_add(lost + u64::from(!text.is_empty()), Ordering::Relaxed);
@@ -277,7 +277,7 @@ mod tests {
         output.is_full.store(false, Ordering::Relaxed);
         let mut error = Event { log_writer: &log_writer, is_error: true };
         error.write_all(b"four\n").expect("it takes all");
-        let missing = "(2 lines are missing here: they could not be written)";
+        let missing = "(2 log lines were dropped: they could not be written)";
         assert_eq!(output.text(), format!("one\n{missing}\nfour\n"));
     }
 
@@ -296,6 +296,6 @@ mod tests {
         log_writer.say(b"last\n");
         drain(&log_writer);
         let text = output.text();
-        assert!(text.contains("lines are missing here") && text.ends_with("last\n"), "{text}");
+        assert!(text.contains("log lines were dropped") && text.ends_with("last\n"), "{text}");
     }
 }

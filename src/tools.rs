@@ -75,7 +75,7 @@ impl Tool {
                 let why = Command::new(&program).args(words).exec();
                 (
                     format!("{} cannot be run: {why}", program.display()),
-                    "see that it may be executed",
+                    "check that it is executable",
                 )
             }
             Err(missing) => (missing.to_string(), NotFound::ADVICE),

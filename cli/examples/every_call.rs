@@ -41,7 +41,7 @@ pub(crate) async fn keys(client: &Client) -> Result<(), Error> {
     let slow = || async { Ok::<_, std::io::Error>("computed".into()) };
     println!("{:?}", client.get_or_compute(b"every/page", &for_a_minute, slow).await);
     let leased = client.get_or_lease(b"every/page", &for_a_minute).await?;
-    println!("somebody is to compute it: {}", leased.lease.is_some());
+    println!("the caller must compute it: {}", leased.lease.is_some());
 
     let at_most_100 = Incr { by: 5, max: Some(100), ttl: Some(minute), ..Incr::default() };
     let counted = client.incr(b"every/visits", &at_most_100, &Condition::Always).await?;
@@ -86,7 +86,7 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     while let Some(piece) = export.next().await? {
         lines.extend_from_slice(&piece);
     }
-    println!("{} keys come back", client.import(lines.into(), 1, false).await?.stored);
+    println!("{} keys returned", client.import(lines.into(), 1, false).await?.stored);
     // One node's local data, for when there is no quorum.
     let stale = Consistency::max_staleness(Duration::from_secs(60));
     let export = client.export_as(b"every/", None, stale).await?;
@@ -113,7 +113,7 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     let nodes: Vec<_> = view.nodes.iter().map(|node| node.peer.clone()).collect();
     let shards = u32::try_from(view.shards.len() - 1).expect("a few");
     let founded = client.init(&InitRequest { nodes, shards, replicas: 3 }).await?.founded;
-    println!("founded just now: {founded}");
+    println!("bootstrapped just now: {founded}");
 
     // The eviction policy. By default nothing is evicted.
     let policy = client.eviction().await?.policy;

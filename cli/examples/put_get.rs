@@ -16,7 +16,7 @@ async fn main() -> Result<(), Error> {
     client.put(b"cart/42", "[1]".into(), Duration::from_secs(60), &unchanged).await?;
     match client.get(b"cart/42", Consistency::Linearizable).await?.found {
         Some(found) => println!("{}", String::from_utf8_lossy(&found.value)),
-        None => println!("somebody has deleted it"),
+        None => println!("it was deleted"),
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ fn global_options_are_accepted_and_flags_suggested() {
     assert!(help.status.success() && said.contains("Usage: steadfast jepsen run"), "{said}");
     assert!(said.contains("--endpoint") && said.contains("--verbose"), "{said}");
     for (arguments, tip) in [
-        (&["run", "--json"][..], "here it is `-o json`"),
+        (&["run", "--json"][..], "use `-o json`"),
         (&["rum"], "a similar subcommand exists: 'run'"),
         (&["run", "--protocol", "redis", "--workload", "bank"], "answers over Redis do not name"),
     ] {

@@ -101,7 +101,7 @@ impl Gate {
                 if let Some((user, _)) = users.users.iter().find(|(_, it)| it.roles.contains(name))
                 {
                     let why =
-                        format!("the user {user} has the role {name}: give it other roles first");
+                        format!("the user {user} still has the role {name}: unassign it first");
                     return Err(EditError::InUse(why));
                 }
                 users.roles.remove(name).ok_or_else(|| missing("role", name))?;
@@ -178,11 +178,11 @@ fn add_token(
     let was_unlimited =
         user.tokens.iter().any(|old| old.name == name && old.expires_at_ms.is_none());
     for old in user.tokens.iter_mut().filter(|old| old.name == name) {
-        let taken = || format!("there is a token {name}: to replace it, give an overlap");
+        let taken = || format!("the token {name} already exists: to rotate it, set an overlap");
         let end_ms = now_ms + overlap_ms.ok_or_else(|| EditError::InUse(taken()))?;
         if !was_unlimited && token.expires_at_ms.is_none() {
             return Err(EditError::Invalid(format!(
-                "the token {name} expires: give its successor a ttl, too"
+                "the token {name} expires, so its replacement needs a ttl too"
             )));
         }
         old.expires_at_ms = Some(old.expires_at_ms.map_or(end_ms, |ms| ms.min(end_ms)));

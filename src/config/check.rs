@@ -45,7 +45,7 @@ impl Layer {
         let open = open || is_strict && tls.as_ref().is_some_and(|tls| tls.client_certs);
         let http = listen("http", self.http.as_deref(), HTTP_DEFAULT, open)?;
         if http == peer {
-            let allowed = "it must differ from http: each needs a port of its own".to_owned();
+            let allowed = "it must differ from http: each needs its own port".to_owned();
             return Err(ConfigError::Refused { key: "peer", value: peer.to_string(), allowed });
         }
         let mut taken = vec![http, peer];
@@ -53,7 +53,9 @@ impl Layer {
             let Some(asked) = asked else { return Ok(None) };
             let address = listen(key, Some(asked), usual, open)?;
             if taken.contains(&address) {
-                let allowed = "another port of this node is there: each needs its own".to_owned();
+                let allowed =
+                    "this node already uses that address: each listener needs its own port"
+                        .to_owned();
                 return Err(ConfigError::Refused { key, value: address.to_string(), allowed });
             }
             taken.push(address);
@@ -69,7 +71,7 @@ impl Layer {
             "memory_limit",
             limit.unwrap_or(u64::MAX),
             LIMIT_BYTES_MIN,
-            "256MiB; memory_max bounds the data alone",
+            "256MiB; memory_max limits only the data",
         )?;
         let memory_limit_bytes = limit.into_iter().chain(container_bytes).min();
         let settings = self.settings(memory_limit_bytes)?;
@@ -114,8 +116,9 @@ impl Layer {
                 return Ok(None);
             };
             let missing = if cert.is_none() { "tls_cert" } else { "tls_ca" };
-            let allowed =
-                format!("it needs {missing}, too; `steadfast certs --help` says how to make both");
+            let allowed = format!(
+                "it also needs {missing}; `steadfast certs --help` shows how to create both"
+            );
             return Err(ConfigError::Refused { key, value: "set".to_owned(), allowed });
         };
         let key = key.unwrap_or_else(|| cert.clone());
@@ -159,7 +162,7 @@ impl Layer {
             "segments_max",
             segments,
             SEGMENTS_MIN,
-            "one written, one before it, one reserved",
+            "the current segment, the previous one and a spare",
         )?;
         at_most("segments_max", segments, SEGMENTS_MAX, "4096")?;
         at_least("log_memory_bytes_max", log_memory, log_memory_min, "4 of the largest entries")?;
@@ -188,7 +191,7 @@ fn threads(set: Option<Number>) -> Result<NonZeroUsize, ConfigError> {
     allowed.and_then(NonZeroUsize::new).ok_or_else(|| ConfigError::Refused {
         key: "threads",
         value: count.to_string(),
-        allowed: format!("it must be 1 to {THREADS_MAX}; leave it out for one a core"),
+        allowed: format!("it must be 1 to {THREADS_MAX}; omit it for one per core"),
     })
 }
 
@@ -233,13 +236,13 @@ fn listen(
         refuse("it must be an IP address and a port, such as 127.0.0.1:7301 or [::1]:7301")
     })?;
     if address.port() == 0 {
-        return Err(refuse("it must name a port, not 0: others have to find this node"));
+        return Err(refuse("it must have a fixed port, not 0, so that others can find this node"));
     }
     if !address.ip().to_canonical().is_loopback() && !open {
         return Err(refuse(
-            "other machines reach this address, and whoever does may read and write everything. \
-             Give nodes and clients a secret with --token-file FILE, or use a loopback address \
-             such as 127.0.0.1, or add --insecure if everyone who reaches it may do everything",
+            "other machines can reach this address and would have full access. Require a token \
+             with --token-file FILE, use a loopback address such as 127.0.0.1, or allow it with \
+             --insecure",
         ));
     }
     Ok(address)
@@ -251,8 +254,8 @@ fn token(path: &Path) -> Result<Token, ConfigError> {
         key: "token_file",
         value: path.display().to_string(),
         allowed: format!(
-            "{why}. Make one with `head -c 32 /dev/urandom | base64 > FILE`, the same for all nodes \
-             and clients, and let nobody else read it"
+            "{why}. Create one with `head -c 32 /dev/urandom | base64 > FILE`, use it on all nodes \
+             and clients, and keep it private"
         ),
     };
     let text =
@@ -283,12 +286,12 @@ fn seeds(texts: &[String]) -> Result<Vec<Address>, ConfigError> {
         allowed,
     };
     if limits::NODES_MAX < texts.len() {
-        let allowed = format!("they must be at most {}; one is enough", limits::NODES_MAX);
+        let allowed = format!("at most {} are allowed; one is enough", limits::NODES_MAX);
         return Err(refuse(&format!("{} addresses", texts.len()), allowed));
     }
     let address = |text: &str| match host(text) {
         Ok(_) => Ok(Address(text.to_owned())),
-        Err(why) => Err(refuse(text, format!("{why}, where a node listens for its peers"))),
+        Err(why) => Err(refuse(text, format!("{why} (a node's peer address)"))),
     };
     texts.into_iter().map(address).collect()
 }
@@ -305,8 +308,8 @@ fn advertise(
     if ip.is_some_and(|ip| ip.to_canonical().is_unspecified()) {
         let flag = key.replace('_', "-");
         return Err(refuse(format!(
-            "others cannot reach that address; say with --{flag} HOST:PORT where they reach this \
-             node, by an IP address or a DNS name"
+            "others cannot reach that address; set --{flag} HOST:PORT to a reachable IP address or \
+             DNS name"
         )));
     }
     Ok(Address(text))

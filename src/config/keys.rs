@@ -188,7 +188,7 @@ pub(crate) fn unknown(
     let is_service = |name: &str| name.split('_').any(|word| word == "SERVICE" || word == "PORT");
     ours.filter(|name| !known.contains(name) && !is_service(name))
         .filter_map(|name| {
-            let says = format!("{name} is not known and has no effect");
+            let says = format!("{name} is unknown and has no effect");
             match nearest(&name, known.iter().map(String::as_str)) {
                 Some(meant) => Some(format!("{says}; did you mean {meant}?")),
                 None => is_node.then_some(says),
@@ -277,7 +277,7 @@ mod tests {
         }
         assert_eq!(
             said("STEADFAST_VERSION", true),
-            ["STEADFAST_VERSION is not known and has no effect"]
+            ["STEADFAST_VERSION is unknown and has no effect"]
         );
         assert!(said("STEADFAST_MEMROY_MAX", true)[0].contains("mean STEADFAST_MEMORY_MAX?"));
         for fine in ["STEADFAST_DATA", "STEADFAST_LOG", "STEADFAST_PORT_7301_TCP_ADDR", "PATH"] {

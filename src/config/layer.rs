@@ -194,7 +194,8 @@ impl Layer {
             let Some(key) = key_of(name) else { continue };
             let refuse = |why: String| ConfigError::Malformed { origin: name.to_owned(), why };
             let value = value.into_string();
-            let value = value.map_err(|raw| refuse(format!("{} is no UTF-8", raw.display())))?;
+            let value =
+                value.map_err(|raw| refuse(format!("{} is not valid UTF-8", raw.display())))?;
             let mut table = toml::Table::new();
             table.insert(key.name.to_owned(), value.into());
             let one = table.try_into::<Self>();
@@ -242,7 +243,7 @@ fn list_or_text<'de, D: serde::Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Vec<String>>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "it must be a list of texts, or one text with commas")]
+    #[serde(untagged, expecting = "it must be a list of strings, or one comma-separated string")]
     enum ListOrText {
         List(Vec<String>),
         Text(String),

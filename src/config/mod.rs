@@ -164,7 +164,7 @@ impl FromStr for Size {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let refuse =
-            || format!("\"{text}\" is no size; write bytes or KiB, MiB, GiB, TiB, such as 512MiB");
+            || format!("\"{text}\" is not a size; use bytes or KiB, MiB, GiB, TiB, such as 512MiB");
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = text.split_at(digits);
         let shift = match unit {
@@ -186,7 +186,7 @@ impl FromStr for Number {
     fn from_str(text: &str) -> Result<Self, String> {
         let all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
         let number = text.parse().ok().filter(|_| all_digits).map(Self);
-        number.ok_or_else(|| format!("\"{text}\" is no whole number"))
+        number.ok_or_else(|| format!("\"{text}\" is not a whole number"))
     }
 }
 
@@ -221,7 +221,7 @@ impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for NumberOrText<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number, or a text with a number and a unit")
+        f.write_str("a number, or a string with a number and a unit")
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
@@ -506,7 +506,7 @@ mod tests {
 
     #[test]
     fn config_refuses_a_missing_or_weak_token() {
-        for (text, word) in [("", "0"), ("short", "5"), ("two words that are long", "visible")] {
+        for (text, word) in [("", "0"), ("short", "5"), ("two words that are long", "printable")] {
             let (_kept, line) = token_file(text);
             let words = ["token_file", word, "/dev/urandom"];
             refused(load(&format!("data = \"d\"\n{line}"), &[], &[]), &words);

@@ -95,9 +95,7 @@ struct Access {
 /// Reads a number of nodes.
 fn node_count(text: &str) -> Result<u16, String> {
     let count = text.parse().ok().filter(|count| matches!(count, 1 | 3..=9));
-    count.ok_or_else(|| {
-        "it must be 1, or 3 to 9: two nodes survive no more than one does".to_owned()
-    })
+    count.ok_or_else(|| "it must be 1, or 3 to 9: two nodes cannot tolerate a failure".to_owned())
 }
 
 /// Runs a cluster until told to end.
@@ -105,13 +103,13 @@ pub(crate) fn run(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("the system gives no event queue")?;
+        .context("cannot start the async runtime")?;
     runtime.block_on(live(flags, client))
 }
 
 async fn live(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     let mut signals = Signals::new()?;
-    let program = std::env::current_exe().context("this program does not know where it is")?;
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
     // Locals drop in reverse order, so the nodes die before their directory is removed.
     let (place, shape) = place::prepare(flags, &program)?;
     // The printed commands may be pasted in another directory.
@@ -122,7 +120,7 @@ async fn live(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     let raised = tokio::select! {
         raised = startup::start_cluster(&mut nodes, shape) => raised?,
         name = signals.ending.next() => {
-            say(&format!("{name}: ending before the cluster was up"));
+            say(&format!("{name}: exiting before the cluster was up"));
             return Ok(());
         }
     };
@@ -130,7 +128,7 @@ async fn live(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     session::run(&mut nodes, &mut signals, client.no_color).await;
     if place.is_kept() {
         session::stop(&mut nodes, &mut signals).await;
-        say(&format!("the data is kept: `{}` goes on with it", place.again(access)));
+        say(&format!("the data is kept: `{}` reuses it", place.again(access)));
     }
     Ok(())
 }
@@ -163,7 +161,7 @@ struct Ending {
 
 impl Signals {
     fn new() -> anyhow::Result<Self> {
-        let listen = |kind| signal(kind).context("the system lets no signal be handled");
+        let listen = |kind| signal(kind).context("cannot install signal handlers");
         let ending = Ending {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,

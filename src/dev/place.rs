@@ -45,8 +45,8 @@ pub(super) enum Place {
 pub(crate) enum PlaceError {
     /// It holds another cluster.
     #[error(
-        "{} holds a cluster with --{flag} {is}, and --{flag} {asked} was asked for; nothing was \
-         started. That is settled once and for ever: leave out the flag, or give another --data",
+        "{} holds a cluster with --{flag} {is}, not --{flag} {asked}; nothing was started. This \
+         cannot be changed: omit the flag, or use another --data",
         path.display()
     )]
     Differs {
@@ -61,8 +61,8 @@ pub(crate) enum PlaceError {
     },
     /// It holds something else.
     #[error(
-        "{} is neither empty nor a directory of `steadfast dev`; nothing was started and nothing \
-         in it was changed. Give another with --data",
+        "{} is neither empty nor a `steadfast dev` directory; nothing was started or changed. \
+         Choose another with --data",
         path.display()
     )]
     Foreign {
@@ -104,7 +104,7 @@ pub(super) fn prepare(flags: &Flags, program: &Path) -> anyhow::Result<(Place, S
     let Some(path) = &flags.data else {
         return Ok((Place::Scratch(Scratch::new(program)?), asked));
     };
-    let unusable = || format!("the directory {} cannot be used; give another", path.display());
+    let unusable = || format!("the directory {} cannot be used; choose another", path.display());
     fs::create_dir_all(path).with_context(unusable)?;
     let path = path.canonicalize().with_context(unusable)?;
     let shape = match fs::read_to_string(path.join(SHAPE_FILE)) {
@@ -164,14 +164,15 @@ impl Scratch {
             .stdout(Stdio::piped())
             .process_group(0)
             .spawn()
-            .context("this program cannot be started again")?;
+            .context("cannot start a child process")?;
         let mut line = Vec::new();
         let stdout = holder.stdout.take().expect("it is piped");
         BufReader::new(stdout).read_until(b'\n', &mut line)?;
         if line.pop() != Some(b'\n') {
             holder.wait()?;
             bail!(
-                "no temporary directory could be made; nothing was started. Give one with --data"
+                "cannot create a temporary directory; nothing was started. Choose a directory with \
+                 --data"
             );
         }
         Ok(Self { path: PathBuf::from(OsString::from_vec(line)), holder })
@@ -182,7 +183,7 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         drop(self.holder.stdin.take());
         if let Err(error) = self.holder.wait() {
-            tracing::warn!(%error, "who removes the temporary directory is gone");
+            tracing::warn!(%error, "the cleanup process for the temporary directory has exited");
         }
     }
 }
@@ -194,7 +195,7 @@ pub(crate) fn serve() -> anyhow::Result<()> {
     DirBuilder::new()
         .mode(0o700)
         .create(&path)
-        .with_context(|| format!("{} cannot be made", path.display()))?;
+        .with_context(|| format!("cannot create {}", path.display()))?;
     let mut said = io::stdout().lock();
     let told = said.write_all(path.as_os_str().as_bytes()).and_then(|()| said.write_all(b"\n"));
     if told.and_then(|()| said.flush()).is_ok() {

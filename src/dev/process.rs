@@ -139,7 +139,7 @@ impl Node {
     pub(super) fn state(&self) -> &str {
         match &self.state {
             State::Runs(_) => "runs",
-            State::Frozen(_) => "stopped, p continues it",
+            State::Frozen(_) => "paused, p resumes it",
             State::Down(why) => why,
         }
     }
@@ -187,7 +187,7 @@ impl Node {
     pub(super) fn reap(&mut self) -> Option<String> {
         let (State::Runs(child) | State::Frozen(child)) = &mut self.state else { return None };
         let ended = child.try_wait().ok().flatten()?.to_string();
-        self.state = State::Down(format!("ended by itself ({ended}), r restarts it"));
+        self.state = State::Down(format!("exited ({ended}), r restarts it"));
         Some(ended)
     }
 
@@ -218,6 +218,6 @@ impl Drop for Node {
 /// Signals a child that is not reaped yet, so its pid cannot have been reused.
 fn signal(child: &Child, signal: Signal) {
     if let Err(error) = kill_process(Pid::from_child(child), signal) {
-        tracing::warn!(%error, pid = child.id(), "a node could not be signalled");
+        tracing::warn!(%error, pid = child.id(), "cannot send a signal to a node");
     }
 }

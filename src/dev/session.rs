@@ -16,8 +16,8 @@ use super::{Signals, say};
 /// What `?` says.
 const KEYS: &str = "\
 keys: k  kill -9 the node that leads most shards    r  restart what is down
-      p  stop a node as a broken network would,     s  status
-         or let it go on                            q  quit    ?  this
+      p  pause a node, like a network failure,      s  status
+         or resume it                               q  quit    ?  help
       a digit before k, r or p chooses the node: 2k";
 /// How often to poll for recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -80,7 +80,7 @@ pub(super) async fn run(nodes: &mut Nodes, signals: &mut Signals, no_color: bool
         Some(_) => say(KEYS),
         None => say("no terminal, no keys: it runs until SIGTERM or SIGINT"),
     }
-    let next = if keys.is_some() { "`r` restarts it" } else { "start dev again to have it back" };
+    let next = if keys.is_some() { "`r` restarts it" } else { "restart dev to get it back" };
     let mut reader = KeyParser::default();
     let mut watch: Option<Recovery> = None;
     loop {
@@ -138,10 +138,10 @@ async fn execute(
                 |node: &&mut Node| node.is_frozen() && chosen.is_none_or(|id| id == node.id);
             if let Some(node) = nodes.each.iter_mut().find(frozen) {
                 node.toggle_frozen();
-                say(&format!("node {} goes on", node.id));
+                say(&format!("node {} resumed", node.id));
                 return Some(Recovery { since: Instant::now(), goal: Goal::Healthy });
             }
-            inject_fault(nodes, chosen, Node::toggle_frozen, "stopped").await.and(led)
+            inject_fault(nodes, chosen, Node::toggle_frozen, "paused").await.and(led)
         }
         UserCommand::Restart => restart(nodes, chosen),
         UserCommand::Status => {
@@ -173,7 +173,7 @@ async fn inject_fault(
     };
     let node = nodes.each.iter_mut().find(|node| node.id == id)?;
     if node.is_down() {
-        say(&format!("node {id} is down already: {}", node.state()));
+        say(&format!("node {id} is already down: {}", node.state()));
         return None;
     }
     harm(node);
@@ -189,7 +189,7 @@ fn restart(nodes: &mut Nodes, chosen: Option<u16>) -> Option<Recovery> {
     for node in nodes.each.iter_mut().filter(wanted) {
         some = true;
         match node.start() {
-            Ok(()) => say(&format!("node {} starts again", node.id)),
+            Ok(()) => say(&format!("node {} is restarting", node.id)),
             Err(error) => say(&format!("node {} cannot be started: {error}", node.id)),
         }
     }
@@ -234,7 +234,7 @@ async fn poll_recovery(nodes: &Nodes, watch: Option<Recovery>) -> Option<Recover
     }
     if RECOVERY_MAX <= took {
         let missing = report.missing(goal).join("; ");
-        say(&format!("not so after {} s: {missing}. s shows more", took.as_secs()));
+        say(&format!("timed out after {} s: {missing}. s shows the status", took.as_secs()));
         return None;
     }
     watch
@@ -254,11 +254,11 @@ pub(super) async fn stop(nodes: &mut Nodes, signals: &mut Signals) {
         tokio::select! {
             _ = signals.child.recv() => {}
             name = signals.ending.next() => {
-                say(&format!("{name} again: ending at once"));
+                say(&format!("{name} again: exiting now"));
                 return;
             }
             () = sleep_until(deadline) => {
-                say(&format!("some nodes did not end in {STOP_MAX:?} and are killed"));
+                say(&format!("some nodes did not stop within {STOP_MAX:?}; killing them"));
                 return;
             }
         }

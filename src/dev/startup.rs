@@ -52,7 +52,7 @@ impl Nodes {
         let ended = |node: &mut Node| {
             let how = node.reap()?;
             let (id, log, words) = (node.id, node.log.display(), node.log_tail());
-            Some(format!("node {id} ended by itself: {how}. The end of {log}:\n{words}"))
+            Some(format!("node {id} exited unexpectedly: {how}. The end of {log}:\n{words}"))
         };
         let all: Vec<_> = self.each.iter_mut().filter_map(ended).collect();
         if all.is_empty() { None } else { Some(all.concat().trim_end().to_owned()) }
@@ -78,8 +78,8 @@ pub(super) fn nodes(
     if !taken.is_empty() {
         let verb = if taken.len() == 1 { "is" } else { "are" };
         bail!(
-            "{} {verb} in use; nothing was started. Does another `steadfast dev` run? See who \
-             listens with `ss -ltnp`, end that, or choose other ports with --base-port",
+            "{} {verb} in use; nothing was started. Is another `steadfast dev` running? Find the \
+             process with `ss -ltnp` and stop it, or choose other ports with --base-port",
             taken.join(", ")
         );
     }
@@ -104,11 +104,11 @@ pub(super) async fn start_cluster(
         node.start().with_context(|| format!("node {} cannot be started", node.id))?;
     }
     let deadline = started + STARTUP_TIMEOUT;
-    until(nodes, deadline, "all nodes answer", |report| report.silent.is_empty()).await?;
+    until(nodes, deadline, "all nodes respond", |report| report.silent.is_empty()).await?;
     let peers = nodes.each.iter().map(|node| node.peer.to_string()).collect();
     let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
     let founded =
-        bootstrap(nodes, &request, deadline).await.context("the cluster is not founded")?;
+        bootstrap(nodes, &request, deadline).await.context("cannot bootstrap the cluster")?;
     let report = until(nodes, deadline, "the cluster is healthy", |it| {
         // The data shards plus the meta shard.
         it.meets(Goal::Healthy) && it.shards.len() == 1 + shape.shards as usize
@@ -147,7 +147,7 @@ async fn until(
 ) -> anyhow::Result<Report> {
     loop {
         if let Some(ended) = nodes.reap() {
-            bail!("{ended}\nso there is no cluster; all nodes are stopped again");
+            bail!("{ended}\nthe cluster did not start; all nodes are stopped");
         }
         let report = nodes.report().await;
         if met(&report) {
@@ -160,7 +160,7 @@ async fn until(
                 .iter()
                 .map(|node| format!("\nthe end of {}:\n{}", node.log.display(), node.log_tail()));
             let words = words.collect::<String>();
-            bail!("not so within {STARTUP_TIMEOUT:?}: {what}. Missing: {missing}{words}");
+            bail!("timed out after {STARTUP_TIMEOUT:?} waiting until {what}: {missing}{words}");
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -177,9 +177,9 @@ pub(super) fn welcome(
     let path = place.path().display();
     let kept = match place {
         Place::Kept(_) => "kept there",
-        Place::Scratch(_) => "gone when this ends; --data DIR keeps it",
+        Place::Scratch(_) => "deleted on exit; --data DIR keeps it",
     };
-    let verb = if raised.founded { "founded" } else { "goes on" };
+    let verb = if raised.founded { "bootstrapped" } else { "resumed" };
     let seconds = raised.took.as_secs_f32();
     let mut text = format!("{}\n{verb} in {seconds:.1} s\n", raised.report.headline());
     for node in &nodes.each {
@@ -187,7 +187,7 @@ pub(super) fn welcome(
         let pid = node.pid().unwrap_or_default();
         text += &format!("\n  node {id}  {http}  redis {redis}  peer {peer}  pid {pid}");
     }
-    text += &format!("\n  data    {path} ({kept})\n  logs    n1.log and so on, there");
+    text += &format!("\n  data    {path} ({kept})\n  logs    n1.log and so on, in that directory");
     text += "\n\nIn another terminal:\n";
     let endpoints: Vec<_> = nodes.each.iter().map(Node::endpoint).collect();
     if endpoints != ENDPOINTS_DEFAULT {

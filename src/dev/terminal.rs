@@ -63,7 +63,7 @@ impl Keys {
 impl Drop for Keys {
     fn drop(&mut self) {
         if let Err(error) = tcsetattr(self.stdin.get_ref(), OptionalActions::Now, &self.before) {
-            tracing::warn!(%error, "the terminal's mode is not restored; type `stty sane`");
+            tracing::warn!(%error, "cannot restore the terminal mode; run `stty sane`");
         }
     }
 }

@@ -64,14 +64,15 @@ pub(super) async fn log_in(
     }
     let Some((name, secret)) = credentials(header) else {
         app.gate.audit.refused(&Actor::unknown(source), "auth", route.map_or("none", |it| it.name));
-        return Err(unauthorized("this cluster wants a token, and none was sent"));
+        return Err(unauthorized("this cluster requires a token, and none was sent"));
     };
     *caller.last_login.lock() = None;
     let login = Box::pin(app.gate.log_in(&app.node, source, name.as_deref(), &secret)).await;
     let login = Arc::new(login.map_err(|error| match error {
         LoginError::Wrong => unauthorized(&error.to_string()),
         LoginError::Throttled => {
-            let hint = "wait and retry; the audit log shows whose logins fail. A token never waits";
+            let hint =
+                "wait and retry; the audit log shows the failed logins. Tokens are not throttled";
             let problem =
                 refused(429, "too-many-logins", "Too many logins", error.to_string(), hint);
             Box::new(Problem { retry: Retry::Safe, ..*problem })
@@ -80,7 +81,7 @@ pub(super) async fn log_in(
             "not-ready",
             "This node is not ready",
             error.to_string(),
-            "retry, or ask another node",
+            "retry, or use another node",
         ),
     })?);
     *caller.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
@@ -105,10 +106,11 @@ fn credentials(header: &[u8]) -> Option<(Option<Vec<u8>>, Vec<u8>)> {
 }
 
 fn unauthorized(detail: &str) -> Box<Problem> {
-    let hint = "send the header `Authorization: Bearer TOKEN`, or a user's name and password as `curl -u NAME` \
-                does; commands take --token-file FILE or STEADFAST_TOKEN_FILE. Clients that follow a redirect \
-                drop them on the way to another node: curl needs --location-trusted in place of -L";
-    refused(401, "unauthorized", "Not without a login", detail, hint)
+    let hint = "send the header `Authorization: Bearer TOKEN`, or a user name and password as with \
+                `curl -u NAME`; commands take --token-file FILE or STEADFAST_TOKEN_FILE. Clients \
+                drop credentials when redirected to another node: curl needs --location-trusted \
+                instead of -L";
+    refused(401, "unauthorized", "Authentication required", detail, hint)
 }
 
 /// Adds a Basic challenge to a 401 once users exist: some clients send passwords only when challenged.
@@ -132,7 +134,9 @@ pub(super) async fn administer(
     let permission = Permission::new(route.name, "admin", Need::Admin);
     let permit = || match login.node.permit(|rights| rights.check(&permission, [])) {
         Ok(_) => Ok(()),
-        Err(_) => Err(forbidden(format!("{} {} is for administrators", route.method, route.path))),
+        Err(_) => {
+            Err(forbidden(format!("{} {} requires an administrator", route.method, route.path)))
+        }
     };
     permit()?;
     if !mutates(request.method()) {
@@ -169,11 +173,10 @@ pub(super) fn check_plain(tls: Option<&Tls>) -> Result<(), Box<Problem>> {
     if tls.is_none_or(Tls::takes_plain) {
         return Ok(());
     }
-    let detail =
-        "this node speaks HTTPS alone, and this came by HTTP: everybody on the way could read it";
-    let hint = "send it to https://, and have the client believe the CA of the nodes: commands take --ca FILE or \
-                STEADFAST_CA, and curl takes --cacert FILE";
-    Err(refused(400, "tls-required", "Not without TLS", detail, hint))
+    let detail = "this node accepts only HTTPS; this request was sent unencrypted";
+    let hint = "use https://, and trust the nodes' CA: commands take --ca FILE or STEADFAST_CA, \
+                and curl takes --cacert FILE";
+    Err(refused(400, "tls-required", "TLS required", detail, hint))
 }
 
 /// Set by the browser; pages cannot forge it.
@@ -191,10 +194,10 @@ pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     if headers.get(HOST).is_some_and(|host| own(host.as_bytes())) {
         return Ok(());
     }
-    let detail = format!("a page of {origin:?} may change nothing here");
-    let hint = "send it from a program, or from a page of this very address; a proxy in between must \
-                pass the Host header on";
-    Err(refused(403, "foreign-origin", "A page of another site sent this", detail, hint))
+    let detail = format!("writes from the origin {origin:?} are not allowed");
+    let hint =
+        "send it from a program, or from the same origin; a proxy must preserve the Host header";
+    Err(refused(403, "foreign-origin", "Cross-origin request refused", detail, hint))
 }
 
 #[cfg(test)]

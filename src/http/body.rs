@@ -161,7 +161,7 @@ pub(super) fn parse_json<T: DeserializeOwned>(
 ) -> Result<T, Box<Problem>> {
     // Derived deserializers also accept arrays for structs.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
-        return Err(unreadable("the body is no JSON object", example));
+        return Err(unreadable("the body is not a JSON object", example));
     }
     parse(body, example)
 }
@@ -194,7 +194,7 @@ pub(super) async fn read_nothing(
 fn check_nothing(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
     match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body) {
         Ok(asked) if asked.is_empty() => Ok(()),
-        Ok(_) | Err(_) => Err(unreadable("this request has nothing to set in its body", example)),
+        Ok(_) | Err(_) => Err(unreadable("this request takes no fields in its body", example)),
     }
 }
 
@@ -210,8 +210,8 @@ pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
         |value: &HeaderValue| value.as_bytes().split(|byte| *byte == b',').all(is_plain);
     let Some(encoded) = codings.find(|value| !all_plain(value)) else { return Ok(()) };
     let detail = format!("Content-Encoding: {encoded:?} would be lost");
-    let hint = "send the body as it is; to store encoded bytes, send them without Content-Encoding and \
-                decode them yourself";
+    let hint = "send the body unencoded; to store encoded bytes, omit Content-Encoding and decode \
+                them yourself";
     Err(refused(415, ENCODED, "The body is encoded", detail, hint))
 }
 
@@ -250,8 +250,8 @@ pub(super) fn incomplete(error: &dyn std::fmt::Display) -> Box<Problem> {
     refused(
         400,
         "body-incomplete",
-        "The body ended before its end",
-        format!("the connection or the body's framing broke: {error}"),
+        "The body is incomplete",
+        format!("the connection broke or the body's framing is invalid: {error}"),
         "send the whole body",
     )
 }
@@ -261,9 +261,9 @@ pub(super) fn late() -> Box<Problem> {
     refused(
         408,
         "body-timeout",
-        "The body did not come in time",
-        "the request's time was over before its body was there",
-        "send it faster, or ask for more time with timeout=30s",
+        "The body timed out",
+        "the request timed out before its body arrived",
+        "send it faster, or raise the timeout with timeout=30s",
     )
 }
 
@@ -329,9 +329,9 @@ impl Upload {
         if !self.progress().is_waiting {
             return Ok(());
         }
-        let detail = "other large requests held all memory that there is for them".to_owned();
+        let detail = "the memory for large requests is used up".to_owned();
         let hint = "wait and retry, send fewer large values at once, or raise memory_limit";
-        Err(unavailable("overloaded", "The node has too much to do", detail, hint))
+        Err(unavailable("overloaded", "The node is overloaded", detail, hint))
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {

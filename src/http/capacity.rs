@@ -125,9 +125,8 @@ impl Capacity {
         if connections_max < CONNECTIONS_MAX {
             let wanted = u64::from(CONNECTIONS_MAX + SPARE) + limits::FILES_RESERVED;
             tracing::warn!(
-                "this process may have {} files open, which is enough for {connections_max} \
-                 connections of clients; allow {wanted}, with `ulimit -n` or LimitNOFILE=, for \
-                 {CONNECTIONS_MAX}",
+                "the open file limit of {} allows only {connections_max} client connections; raise \
+                 it to {wanted}, with `ulimit -n` or LimitNOFILE=, for {CONNECTIONS_MAX}",
                 files.unwrap_or_default(),
             );
         }
@@ -266,7 +265,10 @@ impl Capacity {
                 return;
             }
             excess = excess.saturating_sub(client.taking_bytes.load(Relaxed));
-            tracing::debug!(client = %client.address, "too slow for its answer: cut off");
+            tracing::debug!(
+                client = %client.address,
+                "disconnected a client that read its response too slowly"
+            );
             client.is_cut.store(true, Relaxed);
             client.must_go.notify_one();
         }
@@ -384,9 +386,9 @@ fn connections_max(files: Option<u64>) -> u32 {
 
 /// The error for a regular request on a reserved connection.
 pub(super) fn taken() -> Box<Problem> {
-    let detail = "all connections that this node may have are in use".to_owned();
-    let hint = "wait and retry, or use fewer connections; probes and /v1/cluster are answered";
-    unavailable("overloaded", "The node has too much to do", detail, hint)
+    let detail = "this node is at its connection limit".to_owned();
+    let hint = "wait and retry, or use fewer connections; probes and /v1/cluster still work";
+    unavailable("overloaded", "The node is overloaded", detail, hint)
 }
 
 fn micros(time: Duration) -> u64 {

@@ -27,11 +27,11 @@ pub(super) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Box<Problem>> 
         headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     if HEADERS_MAX < headers.len() || HEAD_BYTES_MAX < header_bytes {
         let detail = format!(
-            "there are {} headers of {header_bytes} bytes; there may be {HEADERS_MAX} of \
-             {HEAD_BYTES_MAX}",
+            "there are {} headers of {header_bytes} bytes; the limits are {HEADERS_MAX} headers \
+             and {HEAD_BYTES_MAX} bytes",
             headers.len()
         );
-        let hint = "send fewer headers; cookies mean nothing here";
+        let hint = "send fewer headers; cookies are not used";
         return Err(refused(431, "head-too-large", "The headers are too large", detail, hint));
     }
     Ok(())

@@ -104,9 +104,9 @@ pub(super) fn require_forwarding(headers: &HeaderMap) -> Result<(), Box<Problem>
     if kv::route(headers)? == Route::Proxy {
         return Ok(());
     }
-    let detail = "its keys are of many shards, which have leaders of their own";
-    let hint = "use proxy, or leave it out";
-    Err(refused(400, "bad-route", "This route cannot be taken", detail, hint))
+    let detail = "its keys span many shards, each with its own leader";
+    let hint = "use proxy, or omit it";
+    Err(refused(400, "bad-route", "Invalid route", detail, hint))
 }
 
 /// Reads bytes that are given as text or as base64url.
@@ -117,17 +117,18 @@ pub(super) fn bytes(
 ) -> Result<Option<Bytes>, Box<Problem>> {
     let bytes = match (query.get(text), query.get(base64)) {
         (None, None) => return Ok(None),
-        (Some(_), Some(_)) => return Err(contradictory("a text and its base64url")),
+        (Some(_), Some(_)) => return Err(contradictory("a string and its base64url form")),
         (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
         (None, Some(text)) => {
             let bytes = from_key64(text.as_bytes()).map(Bytes::from);
-            bytes
-                .ok_or_else(|| bad_parameter(format!("{text:?} is no base64url"), "prefix=cart/"))?
+            bytes.ok_or_else(|| {
+                bad_parameter(format!("{text:?} is not base64url"), "prefix=cart/")
+            })?
         }
     };
     if limits::KEY_BYTES_MAX < bytes.len() {
         let detail =
-            format!("it has {} bytes; keys have {} at most", bytes.len(), limits::KEY_BYTES_MAX);
+            format!("it has {} bytes; keys have at most {}", bytes.len(), limits::KEY_BYTES_MAX);
         return Err(bad_parameter(detail, "prefix=cart/"));
     }
     Ok(Some(bytes))
@@ -150,7 +151,7 @@ fn limit(text: &str) -> Result<u32, Box<Problem>> {
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let number = text.parse().ok().filter(|number| (1..=most).contains(number));
     number.ok_or_else(|| {
-        bad_parameter(format!("limit={text} is no number from 1 to {most}"), "limit=100")
+        bad_parameter(format!("limit={text} is not a number from 1 to {most}"), "limit=100")
     })
 }
 
@@ -160,7 +161,7 @@ fn contradictory(what: &str) -> Box<Problem> {
 }
 
 pub(super) fn bad_parameter(detail: String, hint: &str) -> Box<Problem> {
-    refused(400, "bad-parameter", "A parameter cannot be used", detail, hint)
+    refused(400, "bad-parameter", "Invalid parameter", detail, hint)
 }
 
 /// Renders a page, up to this many bytes, or one key.
@@ -227,10 +228,10 @@ impl Cursor {
     /// Reads what [`Cursor::to_text`] wrote for this cluster.
     pub(in crate::http) fn parse(text: &str, cluster: ClusterId) -> Result<Self, Box<Problem>> {
         let refuse = |detail: &str| {
-            let hint = "send the cursor of the page before as it was, or begin again without one";
-            refused(400, "bad-cursor", "The cursor cannot be used", detail, hint)
+            let hint = "send the previous page's cursor unchanged, or start again without one";
+            refused(400, "bad-cursor", "Invalid cursor", detail, hint)
         };
-        let malformed = || refuse("it is no cursor of this version");
+        let malformed = || refuse("it is not a cursor of this version");
         let mut bytes = Bytes::from(from_key64(text.as_bytes()).ok_or_else(malformed)?);
         if bytes.len() < 17 || bytes.get_u8() != VERSION {
             return Err(malformed());

@@ -135,7 +135,7 @@ impl Server {
         }
         self.phase.send_replace(Phase::Closing);
         if timeout_at(deadline, drained).await.is_err() {
-            tracing::warn!("some requests were still in progress at the end");
+            tracing::warn!("some requests were still in progress at shutdown");
         }
     }
 }
@@ -188,7 +188,7 @@ async fn accept_one(
             }
             Err(error) => {
                 if warned.is_none_or(|warned| WARNING_INTERVAL < warned.elapsed()) {
-                    tracing::warn!(%error, "no connection can be accepted now; trying again");
+                    tracing::warn!(%error, "cannot accept connections; retrying");
                     *warned = Some(Instant::now());
                 }
                 capacity.evict_idle();

@@ -105,9 +105,9 @@ fn parse(uri: &Uri, headers: &HeaderMap, kind: Kind) -> Result<Parameters, Box<P
     body::check_json(headers, example)?;
     let route = kv::route(headers)?;
     if route == Route::Redirect {
-        let detail = "many keys may have many leaders, and a redirect names one";
-        let hint = "use proxy or local, or leave it out";
-        return Err(refused(400, "bad-route", "This route cannot be taken", detail, hint));
+        let detail = "the keys may have different leaders, so a redirect is not possible";
+        let hint = "use proxy or local, or omit it";
+        return Err(refused(400, "bad-route", "Invalid route", detail, hint));
     }
     let (known, default): (&[Name], _) = match kind {
         Kind::Mget => {
@@ -130,7 +130,7 @@ fn keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
         MgetRequest { keys: None, keys64: Some(keys) } => (keys, false),
         MgetRequest { .. } => {
             let detail = "it must have either keys or keys64";
-            return Err(refused(400, "bad-json", "No keys are named", detail, MGET_EXAMPLE));
+            return Err(refused(400, "bad-json", "No keys given", detail, MGET_EXAMPLE));
         }
     };
     check_count(names.len(), MGET_EXAMPLE)?;
@@ -155,8 +155,8 @@ fn check_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
     if (1..=max).contains(&count) {
         return Ok(());
     }
-    let detail = format!("it has {count} items; a request has 1 to {max}");
-    Err(refused(422, "too-many-items", "The number of items is out of bounds", detail, example))
+    let detail = format!("it has {count} items; 1 to {max} are allowed");
+    Err(refused(422, "too-many-items", "The number of items is out of range", detail, example))
 }
 
 /// Executes all items, those of one slot in order.
@@ -272,7 +272,7 @@ fn of_read(read: &ReadAnswer, values: &Values) -> Item {
 /// on which item was faster.
 fn full(values: &Values) -> Item {
     values.end();
-    let detail = "the values of this answer are as large as one can have; ask again for this key";
+    let detail = "the response reached its size limit; request this key again";
     failed_item(503, "response-full", detail, Retry::Safe)
 }
 

@@ -134,7 +134,7 @@ fn register(registry: &mut Registry, holdings: &ProcessGauges) {
     let help = "The memory_limit setting; infinite without a limit";
     registry.register("steadfast_memory_limit_bytes", help, ConstGauge::new(limit));
     if let Err(error) = of_system(registry, holdings) {
-        tracing::debug!(%error, "the system says nothing of this process");
+        tracing::debug!(%error, "process statistics are unavailable");
     }
 }
 

@@ -100,8 +100,8 @@ pub(super) fn key(
     place: &str,
 ) -> Result<Key, Box<Problem>> {
     let refuse = |detail: String| {
-        let hint = "name it as \"key\": \"cart/42\", or as \"key64\" with its base64url";
-        refused(400, "bad-key", "A key cannot be used", format!("{place}: {detail}"), hint)
+        let hint = "send \"key\": \"cart/42\", or \"key64\" with its base64url";
+        refused(400, "bad-key", "Invalid key", format!("{place}: {detail}"), hint)
     };
     let bytes = bytes(text, base64, "key").map_err(refuse)?;
     Key::try_from(bytes).map_err(|error| refuse(error.to_string()))
@@ -114,8 +114,8 @@ pub(super) fn value(
     place: &str,
 ) -> Result<Value, Box<Problem>> {
     let refuse = |status, code, detail: String| {
-        let hint = "give it as \"value\": \"text\", or as \"value64\" with its base64url";
-        refused(status, code, "A value cannot be used", format!("{place}: {detail}"), hint)
+        let hint = "send \"value\": \"text\", or \"value64\" with its base64url";
+        refused(status, code, "Invalid value", format!("{place}: {detail}"), hint)
     };
     let bytes = bytes(text, base64, "value").map_err(|detail| refuse(400, "bad-value", detail))?;
     Value::try_from(bytes).map_err(|error| refuse(413, "too-large", error.to_string()))
@@ -131,7 +131,7 @@ pub(super) fn bytes(
         (Some(text), None) => Ok(text.into()),
         (None, Some(base64)) => {
             let bytes = from_key64(base64.as_bytes());
-            bytes.map(Bytes::from).ok_or_else(|| format!("{name}64 is no base64url"))
+            bytes.map(Bytes::from).ok_or_else(|| format!("{name}64 is not base64url"))
         }
         (None, None) => Err(format!("{name} is missing")),
         (Some(_), Some(_)) => Err(format!("{name} and {name}64 contradict each other")),
@@ -154,7 +154,7 @@ fn precondition(must: Option<&Must>, place: &str) -> Result<Condition, Box<Probl
 
 /// Rejects a condition.
 pub(super) fn bad_condition(detail: String, hint: &str) -> Box<Problem> {
-    refused(400, "bad-condition", "The condition cannot be used", detail, hint)
+    refused(400, "bad-condition", "Invalid condition", detail, hint)
 }
 
 /// Returns how many bytes a value takes in JSON, as [`found`] shows it.
@@ -249,7 +249,7 @@ mod tests {
             "bad-key",
             "then[3].get: key and",
         );
-        refused_with(r#"{"get": {"key64": "+"}}"#, 400, "bad-key", "then[3].get: key64 is no");
+        refused_with(r#"{"get": {"key64": "+"}}"#, 400, "bad-key", "then[3].get: key64 is not");
         refused_with(r#"{"put": {"key": "a"}}"#, 400, "bad-value", "then[3].put: value is missing");
         let long = "v".repeat((1 << 20) + 1);
         let long = format!(r#"{{"put": {{"key": "a", "value": "{long}"}}}}"#);

@@ -67,8 +67,7 @@ async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
 /// Reads the prefix from a body.
 fn parse(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
     let DeletePrefixRequest { prefix, prefix64 } = body::parse_json(bytes, EXAMPLE)?;
-    let refuse =
-        |detail: String| refused(400, "bad-key", "The prefix cannot be used", detail, EXAMPLE);
+    let refuse = |detail: String| refused(400, "bad-key", "Invalid prefix", detail, EXAMPLE);
     let prefix = ops::bytes(prefix, prefix64, "prefix").map_err(refuse)?;
     match prefix.len() {
         0 => Err(refuse("it is empty; to delete all keys, use FLUSHALL on the Redis port".into())),

@@ -119,7 +119,7 @@ impl<'a> Query<'a> {
             let name = known_name(name, known)?;
             let is_list = matches!(name, Name::Channels | Name::Patterns);
             if !is_list && found.iter().any(|(other, _)| *other == name) {
-                let detail = format!("the parameter {} is there twice", name.as_str());
+                let detail = format!("the parameter {} is given twice", name.as_str());
                 let hint = "send it once";
                 return Err(refused(
                     400,
@@ -149,7 +149,7 @@ impl<'a> Query<'a> {
         let Some(text) = self.get(Name::Timeout) else { return Ok(default) };
         let refuse = |detail: String| {
             let hint = "timeout=500ms, up to timeout=30s";
-            refused(400, "bad-timeout", "The timeout cannot be used", detail, hint)
+            refused(400, "bad-timeout", "Invalid timeout", detail, hint)
         };
         let timeout = duration::parse_ms(text).map_err(|error| refuse(error.to_string()))?;
         let timeout = Duration::from_millis(timeout);
@@ -176,7 +176,7 @@ fn known_name(raw: &str, known: &[Name]) -> Result<Name, Box<Problem>> {
             [] => "this request takes no parameters".to_owned(),
             known => format!("this request takes {}", known.join(", ")),
         };
-        let detail = format!("there is no parameter {name:?} here");
+        let detail = format!("unknown parameter {name:?}");
         refused(400, "unknown-parameter", "Unknown parameter", detail, hint)
     })
 }
@@ -193,14 +193,14 @@ fn text(raw: &str) -> Result<Cow<'_, str>, Box<Problem>> {
         Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
     };
     text.ok_or_else(|| {
-        let detail = format!("{raw:?} in the query is no UTF-8");
+        let detail = format!("{raw:?} in the query is not UTF-8");
         refused(400, "bad-parameter", "The query cannot be read", detail, "send UTF-8")
     })
 }
 
 /// Reports that a `%` is not followed by two hexadecimal digits.
 pub(super) fn bad_escape(raw: &str) -> Box<Problem> {
-    let detail = format!("{raw:?} has a % that two hexadecimal digits do not follow");
+    let detail = format!("{raw:?} has a % that is not followed by two hexadecimal digits");
     let hint = "write a % itself as %25";
     refused(400, "bad-percent-encoding", "The percent-encoding is malformed", detail, hint)
 }

@@ -71,11 +71,11 @@ impl Files {
         let (cert, key, ca) = (&settings.cert, &settings.key, &settings.ca);
         let chain = certificates("tls_cert", cert, &self.certificate)?;
         let secret = PrivateKeyDer::from_pem_slice(&self.key).map_err(|_no_key| {
-            refuse("tls_key", key, "it holds no private key in PEM (BEGIN PRIVATE KEY)")
+            refuse("tls_key", key, "it holds no PEM private key (BEGIN PRIVATE KEY)")
         })?;
         let mut roots = RootCertStore::empty();
         for root in certificates("tls_ca", ca, &self.ca)? {
-            let why = "it holds a certificate that cannot be a CA's";
+            let why = "it holds a certificate that is not valid as a CA";
             roots.add(root).map_err(|error| refuse("tls_ca", ca, format!("{why}: {error}")))?;
         }
         let roots = Arc::new(roots);
@@ -84,7 +84,7 @@ impl Files {
         check_own(&chain, &roots, &provider, settings, expires_s)?;
         let own = CertifiedKey::from_der(chain, secret, &provider).map_err(|error| {
             let why = if matches!(error, Error::InconsistentKeys(_)) {
-                format!("it does not belong to the certificate in {}", cert.display())
+                format!("it does not match the certificate in {}", cert.display())
             } else {
                 format!("it cannot be used: {error}")
             };
@@ -161,20 +161,22 @@ fn check_own(
     let why = match error {
         _ if expires_s < now_s => {
             let days = (now_s - expires_s) / DAY_S;
-            format!("it expired {days} days ago, so nobody believes it; put a new one in its place")
+            format!("it expired {days} days ago; replace it")
         }
         Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
         ) => "it is not valid yet; is this machine's clock right?".to_owned(),
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => format!(
-            "none of the CAs in {} has signed it; certificates between them belong behind it in its file",
+            "it is not signed by any CA in {}; append any intermediate certificates to its file",
             settings.ca.display()
         ),
         Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-        ) => "it is a client's: a node needs one for servers (extended key usage serverAuth)"
-            .to_owned(),
-        error => format!("other nodes will not believe it: {error}"),
+        ) => {
+            "it is a client certificate: a node needs a server one (extended key usage serverAuth)"
+                .to_owned()
+        }
+        error => format!("other nodes will not trust it: {error}"),
     };
     Err(refuse("tls_cert", &settings.cert, why))
 }
@@ -186,9 +188,9 @@ fn certificates(
     text: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let read = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
-    let read = read.map_err(|error| refuse(key, path, format!("it is no PEM: {error}")))?;
+    let read = read.map_err(|error| refuse(key, path, format!("it is not valid PEM: {error}")))?;
     if read.is_empty() {
-        return Err(refuse(key, path, "it holds no certificate in PEM (BEGIN CERTIFICATE)"));
+        return Err(refuse(key, path, "it holds no PEM certificate (BEGIN CERTIFICATE)"));
     }
     Ok(read)
 }

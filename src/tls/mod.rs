@@ -92,7 +92,7 @@ impl Tls {
         if first != [HANDSHAKE] {
             if port == Port::Peers && !self.takes_plain() {
                 let why =
-                    "it speaks no TLS, and this node wants it between nodes: see its --tls-cert";
+                    "it does not use TLS, which this node requires of peers: check its --tls-cert";
                 return Err(io::Error::other(why));
             }
             return Ok(Stream::Plain(stream));
@@ -159,7 +159,7 @@ async fn keep_fresh(tls: Tls) {
         let days = tls.days_left();
         if days < WARNING_DAYS && warned.is_none_or(|warned| WARNING_INTERVAL <= warned.elapsed()) {
             let certificate = tls.0.settings.cert.display();
-            tracing::warn!(%certificate, days, "the certificate expires soon; put a new one in its place");
+            tracing::warn!(%certificate, days, "the certificate expires soon; replace it");
             warned = Some(Instant::now());
         }
         sleep(POLL_INTERVAL).await;
@@ -170,7 +170,10 @@ async fn keep_fresh(tls: Tls) {
                 tracing::info!(days = tls.days_left(), "new certificates are in use");
             }
             Ok(Some(Err(error))) => {
-                tracing::warn!(%error, "the files for TLS have changed; what they held before stays in use");
+                tracing::warn!(
+                    %error,
+                    "cannot load the changed TLS files; keeping the previous certificates"
+                );
             }
             Ok(None) => {}
             // The runtime ends.

@@ -153,11 +153,15 @@ impl Net for TlsNet {
         async move {
             match self.0.connect(dial(address).await?).await {
                 Err(error) if self.0.takes_plain() && speaks_no_tls(&error) => {
-                    tracing::debug!(%address, %error, "a node without TLS is dialled without");
+                    tracing::debug!(
+                        %address,
+                        %error,
+                        "the peer has no TLS; connecting in plaintext"
+                    );
                     Ok(halves(Stream::Plain(dial(address).await?)))
                 }
                 Err(error) if speaks_no_tls(&error) => {
-                    let why = format!("no TLS is spoken there ({error}): see its --tls-cert");
+                    let why = format!("the peer does not use TLS ({error}): check its --tls-cert");
                     Err(io::Error::new(error.kind(), why))
                 }
                 connected => Ok(halves(connected?)),

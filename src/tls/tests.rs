@@ -76,7 +76,7 @@ async fn nodes_trust_only_nodes_of_their_ca() {
     // A client's certificate does for clients alone.
     let (client, ca) = (own.path().join("client-app.pem"), own.path().join("ca.pem"));
     let why = refusal(settings(&client, &ca));
-    assert!(why.contains("it is a client's"), "{why}");
+    assert!(why.contains("it is a client certificate"), "{why}");
 }
 
 #[tokio::test]
@@ -126,17 +126,14 @@ fn files_that_do_not_fit_are_refused_by_name() {
         words.iter().for_each(|word| assert!(why.contains(word), "{word:?} is missing in: {why}"));
     };
     let foreign = of(other.path());
-    says(
-        TlsSettings { key: foreign.cert.clone(), ..good.clone() },
-        &["tls_key", "does not belong"],
-    );
-    says(TlsSettings { ca: foreign.ca, ..good.clone() }, &["tls_cert", "none of the CAs"]);
+    says(TlsSettings { key: foreign.cert.clone(), ..good.clone() }, &["tls_key", "does not match"]);
+    says(TlsSettings { ca: foreign.ca, ..good.clone() }, &["tls_cert", "not signed by any CA"]);
     says(
         TlsSettings { cert: own.path().join("none"), ..good.clone() },
         &["tls_cert", "none", "read"],
     );
-    says(TlsSettings { cert: own.path().join("ca.key"), ..good.clone() }, &["no certificate"]);
-    says(TlsSettings { key: good.ca.clone(), ..good }, &["tls_key", "no private key"]);
+    says(TlsSettings { cert: own.path().join("ca.key"), ..good.clone() }, &["no PEM certificate"]);
+    says(TlsSettings { key: good.ca.clone(), ..good }, &["tls_key", "no PEM private key"]);
 }
 
 #[test]

@@ -466,5 +466,5 @@ fn a_cut_file_is_refused_and_a_cut_export_goes_on() {
     piped.stderr.take().expect("a pipe").read_to_string(&mut why).expect("text");
     assert_eq!(piped.wait().expect("a child of ours").code(), Some(1), "{why}");
     assert!(why.contains("no end mark"), "{why}");
-    assert!(cluster.get(0, "piped").is_some(), "what came is imported");
+    assert!(cluster.get(0, "piped").is_some(), "the keys read so far are imported");
 }

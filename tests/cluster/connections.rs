@@ -183,7 +183,7 @@ fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
     prlimit(Some(pid), Resource::Nofile, limit).expect("it is a child of ours");
     let _more: Vec<_> = (0..10).map(|_| connect()).collect();
     assert!(node.answers("/livez"), "there is always somebody who can go");
-    eventually("it is said", || node.said().contains("trying again").then_some(()));
+    eventually("it is said", || node.said().contains("cannot accept connections").then_some(()));
 }
 
 #[test]

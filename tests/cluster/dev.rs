@@ -227,7 +227,7 @@ fn a_node_whose_dev_is_gone_already_does_not_start() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let mut node = Process::new(root.path(), "n1", "");
     node.start_with(&["--parent", "1"]);
-    node.ends_saying(&["process 1, for which this node was to run, is gone"]);
+    node.ends_saying(&["the parent process 1 has exited"]);
     assert!(!node.data.exists(), "nothing was made");
 }
 
@@ -252,7 +252,7 @@ fn dev_shows_what_a_node_said_that_died_at_its_start() {
     let mut dev = Dev::start_with(turn(), &[], Stdio::null(), &env);
     assert_eq!(dev.ends().code(), Some(1));
     let (_, stderr) = dev.said();
-    assert!(stderr.contains("ended by itself: exit status: 2"), "{stderr}");
+    assert!(stderr.contains("exited unexpectedly: exit status: 2"), "{stderr}");
     assert!(stderr.contains("heartbeat_ms = 1: it must be at least 10"), "{stderr}");
     dev.leaves_nothing(&[]);
 }
@@ -278,7 +278,7 @@ fn dev_keeps_its_data_where_it_is_told_and_goes_on_with_it() {
 
     dev.again(&data_flag);
     let pids = dev.up();
-    assert!(dev.said().0.contains("goes on"), "{}", dev.said().0);
+    assert!(dev.said().0.contains("resumed in"), "{}", dev.said().0);
     let get = dev.client(1).send("GET", "/v1/kv/k", &[], b"").expect("an answer");
     assert_eq!(get.body, b"kept");
     dev.signal(Signal::TERM);
@@ -363,12 +363,12 @@ fn dev_obeys_keys_and_gives_the_terminal_back() {
     press(&mut dev, "s", &["healthy: 3/3 nodes"]);
     let killed = press(&mut dev, "k", &["is killed; it led shard", "a leader again, after"]);
     press(&mut dev, "s", &["degraded: 2/3 nodes", "killed, r restarts it"]);
-    press(&mut dev, "r", &["starts again", "healthy again, after"]);
-    press(&mut dev, "p", &["is stopped; it led shard", "a leader again, after"]);
-    press(&mut dev, "p", &["goes on", "healthy again, after"]);
+    press(&mut dev, "r", &["is restarting", "healthy again, after"]);
+    press(&mut dev, "p", &["is paused; it led shard", "a leader again, after"]);
+    press(&mut dev, "p", &["resumed", "healthy again, after"]);
     press(&mut dev, "9k", &["there is no node 9"]);
     press(&mut dev, "2k", &["node 2 is killed"]);
-    press(&mut dev, "2r", &["node 2 starts again", "healthy again"]);
+    press(&mut dev, "2r", &["node 2 is restarting", "healthy again"]);
     println!("{killed}");
 
     // A node that nobody here killed.
@@ -376,7 +376,7 @@ fn dev_obeys_keys_and_gives_the_terminal_back() {
     let survivor = pids.iter().find(|pid| runs(**pid)).expect("not all were killed");
     let survivor = i32::try_from(*survivor).ok().and_then(Pid::from_raw).expect("a process");
     kill_process(survivor, Signal::KILL).expect("it runs");
-    dev.says("ended by itself: signal: 9", from);
+    dev.says("exited unexpectedly: signal: 9", from);
     let from = dev.said().0.len();
     terminal.types("r");
     dev.says("healthy again", from);

@@ -55,7 +55,8 @@ fn the_log_of_another_directory_is_refused() {
     let (mine, other) = (cluster.nodes[0].data.join("log"), cluster.nodes[1].data.join("log"));
     fs::remove_dir_all(&mine).expect("a log");
     copy(&other, &mine);
-    cluster.nodes[0].refuses(&["belongs to the log of directory", "put back the files"]);
+    cluster.nodes[0]
+        .refuses(&["belongs to the log of directory", "restore this directory's own files"]);
     cluster.nodes[1].start();
     cluster.wait_ready();
     still_serves(&cluster);
@@ -144,7 +145,7 @@ fn a_log_from_before_is_refused_by_the_peers() {
     cluster.nodes[2].kill();
     fs::remove_dir_all(&log).expect("a log");
     copy(&kept, &log);
-    cluster.nodes[2].refuses(&["what it lost it had promised to keep", "replace the node"]);
+    cluster.nodes[2].refuses(&["it has lost acknowledged data", "replace the node"]);
     still_serves(&cluster);
 }
 
@@ -234,12 +235,12 @@ fn directories_that_cannot_be_used_are_refused() {
     };
     let file = root.path().join("file");
     fs::write(&file, b"x").expect("a file");
-    refused(&file, &["is no directory", "--data"]);
-    refused(&root.path().join("no/such"), &["is missing and cannot be made", "--data"]);
-    refused(&file.join("below"), &["cannot be made"]);
+    refused(&file, &["is not a directory", "--data"]);
+    refused(&root.path().join("no/such"), &["is missing and cannot be created", "--data"]);
+    refused(&file.join("below"), &["cannot be created"]);
     // A file system that nobody can write to, root included.
     refused(Path::new("/proc"), &["cannot be used"]);
-    refused(Path::new("/proc/steadfast"), &["cannot be made"]);
+    refused(Path::new("/proc/steadfast"), &["cannot be created"]);
     let foreign = root.path().join("foreign");
     fs::create_dir(&foreign).expect("a directory");
     fs::write(foreign.join("log"), b"x").expect("a file");

@@ -210,7 +210,7 @@ fn an_address_that_leads_to_the_wrong_node_is_named() {
     let wrong = cluster.nodes[0].peer.to_string();
     cluster.nodes[1].stop();
     cluster.nodes[1].start_with(&["--advertise-peer", &wrong]);
-    let text = format!("n1 and n2 both announce the address {wrong}");
+    let text = format!("n1 and n2 both advertise the address {wrong}");
     for node in 0..2 {
         eventually("the node says so", || cluster.nodes[node].said().contains(&text).then_some(()));
     }

@@ -71,9 +71,9 @@ fn a_cluster_grows_to_four_nodes_and_shrinks_again_by_commands() {
     let of_three = "steadfast node replace 3 --with PEER_HOST:PORT";
     refused(&cluster, "node remove 3 --yes", 9, of_three);
     refused(&cluster, "node remove 3 --dry-run", 9, of_three);
-    refused(&cluster, "node remove 3", 2, "--yes begins it, --dry-run shows");
+    refused(&cluster, "node remove 3", 2, "--yes confirms it, --dry-run shows");
     refused(&cluster, "node remove 9 --yes", 3, "there is no node n9");
-    assert_eq!(done(&cluster, "cluster history"), "nothing was asked of this cluster yet\n");
+    assert_eq!(done(&cluster, "cluster history"), "this cluster has no operations yet\n");
     of_two_operators_with_one_plan_one_is_refused(&cluster);
 
     let planned = done(&cluster, &format!("node add {peer} --dry-run"));
@@ -81,7 +81,7 @@ fn a_cluster_grows_to_four_nodes_and_shrinks_again_by_commands() {
     let joined = done(&cluster, &format!("node add {peer} --yes --wait --reason growth"));
     assert!(joined.starts_with("n4 has joined"), "{joined}");
     let again = done(&cluster, &format!("node add {peer} --yes --wait"));
-    assert_eq!(again, format!("{peer} is n4 of this cluster already\n"));
+    assert_eq!(again, format!("{peer} is already n4 of this cluster\n"));
     let view = cluster.view(3).expect("it runs");
     assert_eq!(view["nodes"].as_array().map(Vec::len), Some(4), "{view}");
     assert!(1 < view["shards"].as_array().map_or(0, Vec::len), "it has its share: {view}");
@@ -89,7 +89,7 @@ fn a_cluster_grows_to_four_nodes_and_shrinks_again_by_commands() {
     keys_are_waited_for_also_where_their_shard_has_no_replica(&cluster);
     let drained = done(&cluster, "node drain 1 --yes --wait --reason kernel");
     assert!(drained.starts_with("n1 is drained"), "{drained}");
-    assert_eq!(done(&cluster, "node drain 1 --yes --wait"), "n1 is drained already\n");
+    assert_eq!(done(&cluster, "node drain 1 --yes --wait"), "n1 is already drained\n");
     done(&cluster, "cluster wait --for healthy");
     let status = done(&cluster, "cluster status");
     let undrain = "n1 is drained (kernel)  undo:   steadfast node undrain 1\n";
@@ -199,7 +199,7 @@ fn who_stops_waiting_can_wait_again(cluster: &Cluster) {
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && said.starts_with("n4 has left"), "{output:?}");
     }
-    assert_eq!(done(cluster, "node remove 4 --yes --wait"), "n4 has left already\n");
+    assert_eq!(done(cluster, "node remove 4 --yes --wait"), "n4 has already left\n");
 }
 
 fn minds_interrupts(process: &Child) -> bool {
@@ -352,7 +352,7 @@ impl Changing {
     fn renew(&mut self, at: usize) {
         let node = &mut self.cluster.nodes[at];
         if node.runs() {
-            node.ends_saying(&["was taken off the cluster's map"]);
+            node.ends_saying(&["was removed from the cluster"]);
         }
         std::fs::remove_dir_all(&node.data).expect("it has a directory");
         node.start();

@@ -143,7 +143,7 @@ fn others(cluster: &Cluster, node: usize) -> Vec<SocketAddr> {
 fn returned(cluster: &Cluster, follower: usize) {
     let began = Instant::now();
     let node = &cluster.nodes[follower];
-    eventually("a snapshot is sent", || node.said().contains("a snapshot is coming").then_some(()));
+    eventually("a snapshot is sent", || node.said().contains("receiving a snapshot").then_some(()));
     eventually("the node is ready", || node.answers("/readyz").then_some(()));
     println!("returned within {:?}", began.elapsed());
 }

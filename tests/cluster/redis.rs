@@ -178,7 +178,10 @@ fn keys_of_redis_come_over_with_their_times_to_live() {
         [("tee cut.rdb | steadfast import -", 1), ("cksum; steadfast import cut.rdb", 2)]
     {
         let cut = run(&format!("head -c 9999 {saved} | {words}"));
-        assert!(cut.0 == Some(code) && cut.2.contains("it is cut after 9999 bytes"), "{cut:?}");
+        assert!(
+            cut.0 == Some(code) && cut.2.contains("it is truncated after 9999 bytes"),
+            "{cut:?}"
+        );
     }
 
     let from = format!("redis://127.0.0.1:{}", dev.base_port + 201);

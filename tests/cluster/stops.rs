@@ -99,7 +99,7 @@ fn a_node_that_is_asked_to_stop_hands_over_and_ends_well() {
     assert!(ended.success(), "{ended}");
     let said = cluster.nodes[leader].said();
     assert!(said.contains("stopped"), "{said}");
-    assert!(!said.contains("could not be handed over"), "{said}");
+    assert!(!said.contains("leadership could not be transferred"), "{said}");
     load.wait_for(200);
     only_turned_away(&load.finish(&cluster));
 }
@@ -202,7 +202,7 @@ fn a_node_that_is_told_to_stop_while_it_starts_does() {
         let asked = Instant::now();
         node.stop();
         assert!(asked.elapsed() < IDLE_MAX, "{:?}", asked.elapsed());
-        node.said().contains("SIGTERM during the start: stopped").then_some(())
+        node.said().contains("SIGTERM during startup: stopped").then_some(())
     });
     node.start();
     eventually("nothing is the worse for it", || node.answers("/livez").then_some(()));

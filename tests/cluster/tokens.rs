@@ -81,7 +81,7 @@ fn a_cluster_with_a_token_answers_those_that_show_it() {
     let refused = cluster.command(&["get", "k"], None);
     assert_eq!(refused.status.code(), Some(5), "{refused:?}");
     assert!(text(&refused.stderr).contains("--token-file"), "{refused:?}");
-    // A node that wants a token is not down.
+    // A node that requires a token is not down.
     for look in [
         &["cluster", "status"][..],
         &["cluster", "topology"],
@@ -91,7 +91,10 @@ fn a_cluster_with_a_token_answers_those_that_show_it() {
     ] {
         let refused = cluster.command(look, None);
         assert_eq!(refused.status.code(), Some(5), "{look:?}: {refused:?}");
-        assert!(text(&refused.stderr).contains("wants a token, and none was sent"), "{refused:?}");
+        assert!(
+            text(&refused.stderr).contains("requires a token, and none was sent"),
+            "{refused:?}"
+        );
     }
     std::fs::write(&cluster.files[0], OTHER).expect("a file");
     assert_eq!(cluster.command(&["put", "k", "w"], Some(0)).status.code(), Some(5));
@@ -194,7 +197,7 @@ fn users_hold_at_every_node_and_without_a_majority() {
     let mut said = cluster.exits(0, 0, &set);
     let token = cluster.exits(0, 0, "-q token create ada laptop --ttl 90d --timeout 30s");
     std::fs::write(&cluster.files[1], &token).expect("a file");
-    assert!(cluster.exits(9, 0, "role delete shop").contains("the user ada has the role"));
+    assert!(cluster.exits(9, 0, "role delete shop").contains("the user ada still has the role"));
     cluster.exits(0, 0, "put private hidden-value --timeout 30s");
 
     // Two of them forward the script, and the rights with it.

@@ -166,11 +166,11 @@ fn what_concerns_operators_is_said_once_and_alike_everywhere() {
         });
     }
     let count = |what: &str| cluster.nodes[0].said().matches(what).count();
-    eventually("its loss is said", || (count("a node is lost") == 1).then_some(()));
+    eventually("its loss is said", || (count("a node is unreachable") == 1).then_some(()));
     cluster.nodes[2].start();
     let count = |what: &str| cluster.nodes[0].said().matches(what).count();
     eventually("its return is said", || (count("a node is back") == 1).then_some(()));
-    assert_eq!(count("a node is lost"), 1);
+    assert_eq!(count("a node is unreachable"), 1);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn errors_of_commands_advise_commands() {
         assert_eq!(route, None, "{arguments:?}: {said}");
     };
     let long = "k".repeat(1_025);
-    advises(&cluster, &["get", &long], 2, "name a key of 1 to 1024 bytes");
+    advises(&cluster, &["get", &long], 2, "use a key of 1 to 1024 bytes");
     advises(&cluster, &["shard", "snapshot", "99"], 3, "steadfast shard list");
     advises(&cluster, &["shard", "transfer-leader", "99", "--to", "1"], 3, "steadfast shard list");
     advises(&cluster, &["txn", "{\"then\": []}"], 2, "1 to 1000 keys or operations");

@@ -3,7 +3,7 @@
 /// Why a text is no duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "\"{text}\" is no duration; write a whole number and ms, s, m, h or d, such as 500ms or 60s"
+    "\"{text}\" is not a duration; use a whole number with ms, s, m, h or d, such as 500ms or 60s"
 )]
 pub struct NoDuration {
     /// What was written.

@@ -81,7 +81,7 @@ impl<T: FromStr + TryFrom<i64> + TryFrom<u64>> Visitor<'_> for Either<T> {
     type Value = Exact<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a whole number of 64 bits, or its digits in a string")
+        f.write_str("a 64-bit integer, as a number or a string")
     }
 
     fn visit_i64<E: de::Error>(self, number: i64) -> Result<Exact<T>, E> {

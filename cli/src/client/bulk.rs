@@ -75,7 +75,7 @@ impl Client {
         let body = body.map_err(broken)?;
         let answer = Answer { endpoint: endpoint.clone(), status, headers, body };
         answer.checked(false).and_then(|_success| {
-            let why = format!("answered {status} instead of a stream");
+            let why = format!("returned {status} instead of a stream");
             Err(ClientError::Strange { endpoint, why, mutates: false })
         })
     }
@@ -142,6 +142,6 @@ impl ClientError {
 }
 
 fn silent(endpoint: &str) -> ClientError {
-    let why = "no answer in time".to_owned();
+    let why = "no response in time".to_owned();
     ClientError::NoAnswer { endpoint: endpoint.to_owned(), why, mutates: false }
 }

@@ -28,7 +28,7 @@ pub enum ClientError {
         tried: Vec<(String, String)>,
     },
     /// The request was sent, or part of it, and no answer came.
-    #[error("{endpoint} did not answer: {why}")]
+    #[error("{endpoint} did not respond: {why}")]
     NoAnswer {
         /// Where it was sent.
         endpoint: String,
@@ -99,10 +99,10 @@ impl ClientError {
             return Self::Unreachable { tried: vec![(endpoint, root_cause(error))] };
         }
         let why = match root_cause(error) {
-            _ if error.is_timeout() => "no answer in time".to_owned(),
+            _ if error.is_timeout() => "no response in time".to_owned(),
             // Each node has both ports, and they are easily mixed up.
             why if why == NO_HTTP => {
-                "no HTTP is spoken there; is it a node's --peer port?".to_owned()
+                "the response is not HTTP; is it a node's --peer port?".to_owned()
             }
             why => why,
         };
@@ -144,29 +144,34 @@ impl ClientError {
     pub fn advice(&self) -> String {
         match self {
             Self::BadEndpoint { .. } => "--endpoint 127.0.0.1:7301".to_owned(),
-            Self::Unreachable { tried } if tried.iter().any(|(_, why)| is_certificate_rejected(why)) => {
-                "--cert FILE, or STEADFAST_CERT: a certificate for clients that the nodes believe, with its key"
+            Self::Unreachable { tried }
+                if tried.iter().any(|(_, why)| is_certificate_rejected(why)) =>
+            {
+                "--cert FILE, or STEADFAST_CERT: a client certificate that the nodes \
+                 trust, with its key"
                     .to_owned()
             }
-            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains("for name")) => {
-                "--endpoint with one of the names that the node's certificate has".to_owned()
+            Self::Unreachable { tried }
+                if tried.iter().any(|(_, why)| why.contains("for name")) =>
+            {
+                "--endpoint with a name from the node's certificate".to_owned()
             }
             Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(UNTRUSTED)) => {
-                "--ca FILE, or STEADFAST_CA: the CA that signs the certificates of the nodes".to_owned()
+                "--ca FILE, or STEADFAST_CA: the CA that signed the nodes' certificates".to_owned()
             }
             Self::Unreachable { .. } => {
-                "start a cluster here with `steadfast dev`, or name a node that runs with \
-                 --endpoint HOST:PORT"
+                "start a local cluster with `steadfast dev`, or point --endpoint HOST:PORT at a \
+                 running node"
                     .to_owned()
             }
             Self::Problem { problem, .. } => problem.hint.clone().unwrap_or_default(),
             Self::NoAnswer { mutates: true, .. } | Self::Strange { mutates: true, .. } => {
-                "see with `steadfast get KEY` or `steadfast cluster status` what happened before \
-                 you try again, and that --endpoint names a node's --http, not its --peer"
+                "check the outcome with `steadfast get KEY` or `steadfast cluster status` before \
+                 you retry; --endpoint must be a node's --http, not its --peer"
                     .to_owned()
             }
             Self::NoAnswer { .. } | Self::Strange { .. } => {
-                "try again, or look with `steadfast cluster status`; --endpoint names a node's \
+                "try again, or check `steadfast cluster status`; --endpoint must be a node's \
                  --http, not its --peer"
                     .to_owned()
             }

@@ -153,7 +153,7 @@ impl Answer {
         if many.results.len() == count {
             return Ok(many);
         }
-        let why = format!("answered {} items of {count}", many.results.len());
+        let why = format!("returned {} items of {count}", many.results.len());
         Err(ClientError::Strange { endpoint: self.endpoint, why, mutates })
     }
 }
@@ -166,7 +166,7 @@ fn worst(errors: impl Iterator<Item = ClientError>) -> ClientError {
 
 /// The result of an item that was not sent because an earlier request failed.
 fn unsent(error: &ClientError) -> Item {
-    let detail = format!("it was not sent, because of what became of those before it: {error}");
+    let detail = format!("it was not sent, because an earlier request failed: {error}");
     failed(503, ItemOutcome::NotApplied, code::NO_ANSWER, detail, Retry::Safe)
 }
 

@@ -294,7 +294,7 @@ impl Answer {
     fn revision(&self, mutates: bool) -> Result<u64, ClientError> {
         number(&self.headers, header::REVISION).ok_or_else(|| ClientError::Strange {
             endpoint: self.endpoint.clone(),
-            why: format!("answered without {}", header::REVISION),
+            why: format!("responded without {}", header::REVISION),
             mutates,
         })
     }

@@ -93,7 +93,7 @@ impl Client {
         let already = answer.json::<Plan>(true)?.already;
         already.map(Begun::Already).ok_or_else(|| ClientError::Strange {
             endpoint: answer.endpoint,
-            why: "answered neither what has begun nor why nothing has".to_owned(),
+            why: "returned neither an operation nor a reason for starting none".to_owned(),
             mutates: true,
         })
     }

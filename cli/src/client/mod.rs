@@ -389,7 +389,7 @@ impl Answer {
                 problem: Box::new(problem),
             }),
             Err(_) => {
-                let why = format!("answered {} without saying why", self.status);
+                let why = format!("returned {} without an explanation", self.status);
                 Err(ClientError::Strange { endpoint: self.endpoint, why, mutates })
             }
         }
@@ -399,7 +399,7 @@ impl Answer {
     fn json<T: DeserializeOwned>(&self, mutates: bool) -> Result<T, ClientError> {
         serde_json::from_slice(&self.body).map_err(|error| ClientError::Strange {
             endpoint: self.endpoint.clone(),
-            why: format!("answered something else than expected: {error}"),
+            why: format!("sent an unexpected response: {error}"),
             mutates,
         })
     }
@@ -418,7 +418,7 @@ async fn read_body(mut response: reqwest::Response) -> Result<Bytes, String> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| error::root_cause(&error))? {
         if ANSWER_BYTES_MAX < body.len() + chunk.len() {
-            return Err(format!("its answer is longer than {ANSWER_BYTES_MAX} bytes"));
+            return Err(format!("its response is longer than {ANSWER_BYTES_MAX} bytes"));
         }
         body.extend_from_slice(&chunk);
     }
@@ -453,7 +453,7 @@ fn endpoint(text: &str, usual_scheme: &str) -> Result<String, ClientError> {
     let (named, authority) = text.split_once("://").unwrap_or(("", text));
     let scheme = if named.is_empty() { usual_scheme } else { named }.to_ascii_lowercase();
     if !["http", "https"].contains(&scheme.as_str()) {
-        return Err(refuse("nodes speak http and https alone"));
+        return Err(refuse("only http and https are supported"));
     }
     let authority = authority.strip_suffix('/').unwrap_or(authority);
     if authority.is_empty() || authority.contains(['/', '?', '#', '@']) {
@@ -464,7 +464,7 @@ fn endpoint(text: &str, usual_scheme: &str) -> Result<String, ClientError> {
     // With a scheme, its default port applies, as behind a proxy.
     let is_usual = authority.ends_with(if scheme == "https" { ":443" } else { ":80" });
     if named.is_empty() && parsed.port().is_none() && !is_usual {
-        return Err(refuse("it lacks the port, which is 7301 unless a node was told otherwise"));
+        return Err(refuse("it has no port; the default is 7301"));
     }
     Ok(url)
 }

@@ -71,7 +71,7 @@ impl Tls {
         };
         let text = read(path)?;
         let key = PrivateKeyDer::from_pem_slice(&text).map_err(|_no_key| {
-            malformed(path, &"it holds no private key; certificate and key belong into one file")
+            malformed(path, &"it holds no private key; put the certificate and its key in one file")
         })?;
         let shown = config.with_client_auth_cert(certificates(path, &text)?, key);
         shown.map(|config| Self { config, curl }).map_err(|error| malformed(path, &error))
@@ -119,7 +119,7 @@ fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>
     let read = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
     let read = read.map_err(|error| malformed(path, &error))?;
     if read.is_empty() {
-        return Err(malformed(path, &"it holds no certificate in PEM (BEGIN CERTIFICATE)"));
+        return Err(malformed(path, &"it holds no PEM certificate (BEGIN CERTIFICATE)"));
     }
     Ok(read)
 }

@@ -25,7 +25,10 @@ pub enum TokenError {
         why: std::io::Error,
     },
     /// It holds something that no header can carry.
-    #[error("the token file {path} holds no token: one line of visible characters, without spaces")]
+    #[error(
+        "the token file {path} holds no token: expected one line of printable characters, without \
+         spaces"
+    )]
     Malformed {
         /// Which file.
         path: String,

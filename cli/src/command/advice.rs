@@ -4,48 +4,47 @@ use crate::client::ClientError;
 
 /// Command-line hints by problem code. Other codes keep the server's hint.
 const TYPED: &[(&str, &str)] = &[
-    (
-        "bad-cursor",
-        "begin anew, without --resume: an export goes on at the cluster that it began at",
-    ),
-    ("bad-json", "the same command with --help shows what it takes"),
-    ("bad-key", "name a key of 1 to 1024 bytes"),
+    ("bad-cursor", "start again without --resume: an export can resume only on the same cluster"),
+    ("bad-json", "add --help to see the usage"),
+    ("bad-key", "use a key of 1 to 1024 bytes"),
     ("bad-max-staleness", "--consistency stale --max-staleness 500ms"),
-    ("bad-min-revision", "--consistency stale --min-revision 41: `applied` of an earlier answer"),
+    (
+        "bad-min-revision",
+        "--consistency stale --min-revision 41: `applied` from an earlier response",
+    ),
     ("bad-ttl", "a time to live such as 60s, up to a hundred years"),
-    ("bad-user", "the same command with --help shows what it takes"),
+    ("bad-user", "add --help to see the usage"),
     ("bad-wait", "--if-changed ETAG --wait 30s"),
-    ("init-not-begun", "start all listed nodes, or correct the list, then the same command again"),
+    ("init-not-begun", "start all listed nodes, or correct the list, then retry"),
     (
         "init-unfinished",
-        "see that all nodes run and reach each other, then the same command again: it goes on where \
-         this one stopped. Is the list wrong? docs/operate.md says how to go on",
+        "check that all nodes are running and can reach each other, then repeat the command to \
+         resume. If the list is wrong, see docs/operate.md",
     ),
     (
         "no-leader",
         "steadfast cluster status: a majority of the shard's nodes must be up and reach each other",
     ),
-    ("name-in-use", "steadfast user list shows who has which roles and tokens"),
+    ("name-in-use", "steadfast user list shows each user's roles and tokens"),
     ("no-such-name", "steadfast user list, steadfast role list, or steadfast namespace list"),
-    ("no-such-route", "steadfast version: does the node run an older one than this program?"),
+    ("no-such-route", "steadfast version: is the node older than this client?"),
     ("no-such-shard", "steadfast shard list"),
-    ("plan-outdated", "the same command again shows the new plan"),
-    ("snapshot-waiting", "the same command again, or with a longer --timeout: it does no harm"),
+    ("plan-outdated", "repeat the command to see the new plan"),
+    ("snapshot-waiting", "retry, perhaps with a longer --timeout; retrying is safe"),
     ("tls-required", "--ca FILE, or STEADFAST_CA, and --endpoint https://HOST:PORT"),
-    ("too-many-items", "name 1 to 1000 keys or operations at once"),
+    ("too-many-items", "send 1 to 1000 keys or operations at a time"),
     (
         "too-stale",
-        "allow a higher --max-staleness or a longer --timeout, or name a node that reaches the leader \
-         with --endpoint",
+        "raise --max-staleness or --timeout, or point --endpoint at a node that can reach the \
+         leader",
     ),
     (
         "transfer-unfinished",
-        "steadfast cluster status, then the same command again: it does nothing if the node leads by \
-         then",
+        "steadfast cluster status, then retry: it does nothing if the node already leads",
     ),
     (
         "unauthorized",
-        "--token-file FILE, or STEADFAST_TOKEN_FILE: a user's token, or that of the nodes",
+        "--token-file FILE, or STEADFAST_TOKEN_FILE: a user's token, or the cluster token",
     ),
 ];
 

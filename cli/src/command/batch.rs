@@ -57,7 +57,7 @@ impl Batch {
 fn parse(bytes: &[u8]) -> Result<Vec<Op>, CommandError> {
     let unreadable = |what: String| CommandError::Usage {
         what: format!("the operations cannot be read: {what}"),
-        advice: "steadfast batch --help shows some".to_owned(),
+        advice: "steadfast batch --help shows examples".to_owned(),
     };
     let ops = match serde_json::from_slice::<BatchRequest>(bytes) {
         Ok(request) => request.ops,
@@ -133,7 +133,7 @@ const TXN_BYTES_MAX: usize = 8 << 20;
 fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CommandError> {
     serde_json::from_slice(bytes).map_err(|error| CommandError::Usage {
         what: format!("the transaction cannot be read: {error}"),
-        advice: "steadfast txn --help shows one".to_owned(),
+        advice: "steadfast txn --help shows an example".to_owned(),
     })
 }
 
@@ -174,12 +174,18 @@ fn for_shell(mut error: ClientError) -> CommandError {
     if let Some(detail) = problem.detail.strip_prefix("ERR ") {
         problem.detail = detail.to_owned();
     }
+    // The title already says so.
+    if let Some(detail) = problem.detail.strip_suffix("; nothing was changed")
+        && problem.title == "Nothing was changed"
+    {
+        problem.detail = detail.to_owned();
+    }
     if problem.code != code::BAD_COMMAND {
         return error.into();
     }
     CommandError::Usage {
         what: problem.detail.clone(),
-        advice: "steadfast do --help lists all operations with their words".to_owned(),
+        advice: "steadfast do --help lists all commands and their arguments".to_owned(),
     }
 }
 
@@ -212,6 +218,7 @@ mod tests {
         for (code, detail, expected) in [
             ("bad-command", "ERR unknown command 'GTE'", "unknown command 'GTE'"),
             ("command-failed", "ERR no such key", "Nothing was changed: no such key"),
+            ("command-failed", "ERR slow; nothing was changed", "Nothing was changed: slow"),
             ("command-failed", "WRONGTYPE of list", "Nothing was changed: WRONGTYPE of list"),
         ] {
             let problem: Problem = serde_json::from_value(serde_json::json!({

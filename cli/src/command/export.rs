@@ -164,7 +164,7 @@ impl Export {
         }
         let why = match (unwritten, sink.end()) {
             (None, Some(keys)) => return Ok(exported(keys, self.file, age_ms)),
-            (None, None) => broken.unwrap_or_else(|| "it ended without its end mark".to_owned()),
+            (None, None) => broken.unwrap_or_else(|| "it ended without its end marker".to_owned()),
             (Some(error), _) => format!("its lines cannot be written: {error}"),
         };
         Err(cut(&why, self.file.as_deref(), sink.is_begun))
@@ -233,14 +233,14 @@ fn reopen(path: &Path, prefix: &[u8]) -> Result<(File, Begun), CommandError> {
     let name = path.display();
     let Some((manifest, begun)) = manifest.zip(begun) else {
         return Err(CommandError::Usage {
-            what: format!("{name} has no cursor that an export could go on from"),
+            what: format!("{name} has no cursor to resume from"),
             advice: format!("remove it, and export again with -f {name}"),
         });
     };
     if manifest.prefix64.unwrap_or_default() != to_key64(prefix) {
         return Err(CommandError::Usage {
-            what: format!("{name} was begun with another prefix"),
-            advice: "name the same prefix again".to_owned(),
+            what: format!("{name} was started with another prefix"),
+            advice: "use the same prefix".to_owned(),
         });
     }
     if let Begun::At { bytes, .. } = &begun {
@@ -296,10 +296,10 @@ fn unwritable(path: &Path, error: &io::Error) -> CommandError {
     let name = path.display();
     let (what, advice) = if error.kind() == io::ErrorKind::AlreadyExists {
         let advice =
-            "name another file, or remove this one; --resume goes on with an export that was cut";
+            "choose another file, or remove this one; --resume continues an interrupted export";
         (format!("{name} exists already"), advice)
     } else {
-        (format!("{name} cannot be used: {error}"), "name a file that can be written")
+        (format!("{name} cannot be used: {error}"), "choose a writable file")
     };
     CommandError::Usage { what, advice: advice.to_owned() }
 }
@@ -311,23 +311,23 @@ fn is_broken_pipe(error: &io::Error) -> bool {
 
 /// Reports a truncated export, and removes a file that cannot be resumed.
 fn cut(why: &str, file: Option<&Path>, is_begun: bool) -> CommandError {
-    let what = format!("the export was cut: {why}");
+    let what = format!("the export was interrupted: {why}");
     match file {
         Some(file) if !is_begun => {
             let name = file.display();
             let (state, advice) = match fs::remove_file(file) {
-                Ok(()) => (format!("{name} is removed again"), "the same command again".to_owned()),
-                Err(error) => (format!("{name} is of no use: {error}"), format!("remove {name}")),
+                Ok(()) => (format!("{name} was removed"), "repeat the command".to_owned()),
+                Err(error) => (format!("{name} is unusable: {error}"), format!("remove {name}")),
             };
             CommandError::Cut { what, state, advice }
         }
         Some(file) => {
-            let state = format!("what came is kept in {}", file.display());
-            CommandError::Cut { what, state, advice: "the same command with --resume".to_owned() }
+            let state = format!("the partial export is kept in {}", file.display());
+            CommandError::Cut { what, state, advice: "repeat the command with --resume".to_owned() }
         }
         None => {
-            let advice = "export again; with -f FILE it could be resumed".to_owned();
-            CommandError::Cut { what, state: "what came is kept".to_owned(), advice }
+            let advice = "export again; with -f FILE it can be resumed".to_owned();
+            CommandError::Cut { what, state: "the partial export is kept".to_owned(), advice }
         }
     }
 }

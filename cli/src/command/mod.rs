@@ -252,7 +252,7 @@ pub enum CommandError {
         advice: String,
     },
     /// The change would not be safe, or is not meant.
-    #[error("nothing has begun: {what}")]
+    #[error("nothing was started: {what}")]
     Refused {
         /// Why.
         what: String,
@@ -260,7 +260,7 @@ pub enum CommandError {
         advice: String,
     },
     /// There is no such shard.
-    #[error("there is no shard s{shard}; those who answered know {}", known.join(", "))]
+    #[error("there is no shard s{shard}; the responding nodes know {}", known.join(", "))]
     NoSuchShard {
         /// What was asked for.
         shard: u32,
@@ -333,11 +333,11 @@ impl CommandError {
                 let in_doubt = error.exit() == Exit::OutcomeUnknown;
                 let rest =
                     if in_doubt { "and some after it may be" } else { "and nothing after it" };
-                let advice = "correct what it names, then the same command with --resume; standard input \
-                              cannot be resumed, but a file that has it can be imported anew";
+                let advice = "fix the error, then repeat the command with --resume; standard input \
+                              cannot be resumed, so import it again from a file";
                 return format_error(
                     self,
-                    &format!("all up to that line is imported, {rest}"),
+                    &format!("everything up to that line is imported, {rest}"),
                     advice,
                 );
             }
@@ -347,18 +347,19 @@ impl CommandError {
             }
             Self::Cut { state, advice, .. } => return format_error(self, state, advice),
             Self::Unchanged { .. } | Self::NotAppeared { .. } => {
-                (state(Exit::WaitDeadline), "the same command waits again".to_owned())
+                (state(Exit::WaitDeadline), "repeat the command to wait again".to_owned())
             }
             Self::Usage { advice, .. } | Self::Refused { advice, .. } => {
                 (state(self.exit()), advice.clone())
             }
             Self::Token(_) => (
                 state(Exit::Usage),
-                "--token-file with a file that has a user's token, or that of the nodes".to_owned(),
+                "--token-file with a file that holds a user's token, or the cluster token"
+                    .to_owned(),
             ),
             Self::Tls(_) => (
                 state(Exit::Usage),
-                "--ca and --cert with files in PEM, as `steadfast certs` makes them".to_owned(),
+                "--ca and --cert with PEM files, such as those from `steadfast certs`".to_owned(),
             ),
             Self::Unseen { .. } => {
                 (state(Exit::Unavailable), "steadfast cluster status".to_owned())
@@ -390,7 +391,7 @@ fn format_error(error: &CommandError, state: &str, advice: &str) -> String {
 /// Returns what an error leaves behind.
 fn state(exit: Exit) -> &'static str {
     match exit {
-        Exit::OutcomeUnknown => "unknown: it may have taken effect, or may yet",
+        Exit::OutcomeUnknown => "unknown: it may have taken effect, or still may",
         Exit::Unavailable => "unchanged: nothing was applied; it is safe to try again",
         Exit::Done
         | Exit::Unexpected
@@ -438,7 +439,7 @@ fn key_bytes(key: OsString) -> Result<Vec<u8>, CommandError> {
     if key.is_empty() {
         return Err(CommandError::Usage {
             what: "the key is empty; a key has 1 to 1024 bytes".to_owned(),
-            advice: "name a key, such as greeting".to_owned(),
+            advice: "give a key, such as greeting".to_owned(),
         });
     }
     Ok(key.into_vec())
@@ -446,15 +447,15 @@ fn key_bytes(key: OsString) -> Result<Vec<u8>, CommandError> {
 
 fn timeout(text: &str) -> Result<Duration, String> {
     match duration::parse_ms(text).map_err(|error| error.to_string())? {
-        0 => Err("a timeout is at least 1ms".to_owned()),
-        ms if 30_000 < ms => Err("a timeout is at most 30s".to_owned()),
+        0 => Err("a timeout must be at least 1ms".to_owned()),
+        ms if 30_000 < ms => Err("a timeout must be at most 30s".to_owned()),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {
     match duration::parse_ms(text).map_err(|error| error.to_string())? {
-        0 => Err("a time to live is at least 1ms".to_owned()),
+        0 => Err("a time to live must be at least 1ms".to_owned()),
         ms => Ok(Duration::from_millis(ms)),
     }
 }

@@ -252,7 +252,7 @@ impl List {
     async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let view = client.nodes().await?;
         if view.cluster.is_none() {
-            let headline = "the node that answered belongs to no cluster yet".to_owned();
+            let headline = "the responding node belongs to no cluster yet".to_owned();
             return Err(CommandError::Unseen { headline });
         }
         Ok(Output::Nodes(view))
@@ -338,9 +338,8 @@ async fn begin_as_shown(
 ) -> Result<Begun, CommandError> {
     if !stdin().is_terminal() || !stderr().is_terminal() {
         return Err(CommandError::Usage {
-            what: "this changes the cluster, and there is no terminal to ask whether it is meant"
-                .to_owned(),
-            advice: "--yes begins it, --dry-run shows what would be done".to_owned(),
+            what: "this changes the cluster, and there is no terminal to confirm it".to_owned(),
+            advice: "--yes confirms it, --dry-run shows the plan".to_owned(),
         });
     }
     let mut agreed: Option<Plan> = None;
@@ -358,7 +357,7 @@ async fn begin_as_shown(
         }
         if agreed.as_ref().is_none_or(|agreed| !is_equivalent(agreed, &plan)) {
             if agreed.is_some() {
-                say("\nthe cluster has changed meanwhile, and this would be done now:");
+                say("\nthe cluster has changed; this is the new plan:");
             }
             confirm(change, &plan)?;
         }
@@ -391,7 +390,7 @@ fn confirm(change: &Change, plan: &Plan) -> Result<(), CommandError> {
     if is_yes(&question, &mut stdin().lock()) {
         return Ok(());
     }
-    Err(CommandError::Refused { what: "you did not say yes".to_owned(), advice: String::new() })
+    Err(CommandError::Refused { what: "not confirmed".to_owned(), advice: String::new() })
 }
 
 /// Asks a question, to which anything but yes is no.

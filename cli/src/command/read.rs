@@ -86,7 +86,7 @@ enum Promise {
 
 pub(super) fn staleness_ms(text: &str) -> Result<u64, String> {
     match parse_ms(text).map_err(|error| error.to_string())? {
-        0 => Err("no stale answer is less than 1ms old".to_owned()),
+        0 => Err("--max-staleness must be at least 1ms".to_owned()),
         ms => Ok(ms),
     }
 }
@@ -100,7 +100,7 @@ impl Reading {
                 Ok(Consistency::Stale { max_staleness_ms: max_staleness, min_revision })
             }
             Promise::Linearizable | Promise::Lease if is_bounded => Err(CommandError::Usage {
-                what: "--max-staleness and --min-revision bound stale reads alone".to_owned(),
+                what: "--max-staleness and --min-revision apply only to stale reads".to_owned(),
                 advice: "steadfast get KEY --consistency stale --max-staleness 500ms".to_owned(),
             }),
             Promise::Linearizable => Ok(Consistency::Linearizable),

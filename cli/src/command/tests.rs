@@ -157,7 +157,7 @@ fn etags_may_lose_their_quotes_to_the_shell() {
 fn errors_say_what_why_what_state_and_what_next() {
     let problem = Problem {
         code: "outcome-unknown".to_owned(),
-        title: "Nobody knows whether the write took effect".to_owned(),
+        title: "The write may or may not have taken effect".to_owned(),
         status: 504,
         detail: "the connection to n2 broke before it answered".to_owned(),
         outcome: Outcome::Unknown,
@@ -173,8 +173,8 @@ fn errors_say_what_why_what_state_and_what_next() {
     });
     assert_eq!(error.exit(), Exit::OutcomeUnknown);
     let expected = "\
-error: Nobody knows whether the write took effect: the connection to n2 broke before it answered
-  state  unknown: it may have taken effect, or may yet
+error: The write may or may not have taken effect: the connection to n2 broke before it answered
+  state  unknown: it may have taken effect, or still may
   next   read the key back";
     assert_eq!(error.to_text(), expected);
 }

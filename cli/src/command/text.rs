@@ -49,7 +49,7 @@ struct Utf16<R> {
 
 impl<R: Read> Utf16<R> {
     fn refill(&mut self) -> io::Result<()> {
-        let broken = || io::Error::new(io::ErrorKind::InvalidData, "it is broken UTF-16");
+        let broken = || io::Error::new(io::ErrorKind::InvalidData, "it is invalid UTF-16");
         let mut block = Vec::new();
         self.source.by_ref().take(BLOCK_BYTES).read_to_end(&mut block)?;
         let (pairs, rest) = block.as_chunks::<2>();

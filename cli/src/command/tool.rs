@@ -33,7 +33,7 @@ const FLAGS: &[(&[&str], &str)] = &[
 
 /// A program that is not there.
 #[derive(Debug, thiserror::Error)]
-#[error("the program {name} is not there: it was looked for in {} and in PATH", folder.display())]
+#[error("the program {name} was not found in {} or in PATH", folder.display())]
 pub struct NotFound {
     name: String,
     folder: PathBuf,
@@ -42,7 +42,7 @@ pub struct NotFound {
 impl NotFound {
     /// What to do about it.
     pub const ADVICE: &str =
-        "install the package, which has both, or build both: cargo build --workspace";
+        "install the package, which includes it, or build it: cargo build --workspace";
 }
 
 /// Finds a sibling executable: beside this one, or else in `PATH`.
@@ -129,7 +129,7 @@ pub fn correct(error: &mut clap::Error, meant: &str) {
     for alike in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
         error.remove(alike);
     }
-    let tip = StyledStr::from(format!("here it is `{meant}`"));
+    let tip = StyledStr::from(format!("use `{meant}`"));
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
 }
 

@@ -172,8 +172,7 @@ impl User {
                 let password = password.map_err(|why| CommandError::Usage {
                     // Without the file's name: it may be the password itself.
                     what: format!("the password cannot be read: {why}"),
-                    advice: "--password-file with a file of one line, or with - to type it"
-                        .to_owned(),
+                    advice: "--password-file with a one-line file, or with - to type it".to_owned(),
                 })?;
                 let enabled = (enable || disable).then_some(enable);
                 let mut view =
@@ -206,7 +205,11 @@ fn password(file: &Path) -> io::Result<String> {
         Some("-") if io::stdin().is_terminal() => {
             let typed = rpassword::prompt_password("password: ")?;
             let is_same = typed == rpassword::prompt_password("again: ")?;
-            return if is_same { Ok(typed) } else { Err(io::Error::other("the two differ")) };
+            return if is_same {
+                Ok(typed)
+            } else {
+                Err(io::Error::other("the passwords do not match"))
+            };
         }
         Some("-") => Box::new(io::stdin()),
         _ => Box::new(std::fs::File::open(file)?),

@@ -97,7 +97,10 @@ pub(super) fn read_argument(
             let path = OsString::from_vec(path.to_vec());
             let name = path.display().to_string();
             let file = File::open(&path).map_err(|error| {
-                usage(&format!("the file {name} cannot be opened: {error}"), "name a file after @")
+                usage(
+                    &format!("the file {name} cannot be opened: {error}"),
+                    "give a file name after @",
+                )
             })?;
             read_bounded(file, &name, bytes_max, what)
         }
@@ -130,7 +133,7 @@ fn read_bounded(
         .read_to_end(&mut bytes)
         .map_err(|error| usage(&format!("{name} cannot be read: {error}"), "check the file"))?;
     if bytes_max < bytes.len() {
-        let what = format!("{name} has more than the {bytes_max} bytes that {what} can have");
+        let what = format!("{name} exceeds the limit of {bytes_max} bytes for {what}");
         return Err(usage(&what, "split it"));
     }
     Ok(bytes.into())
@@ -179,8 +182,8 @@ impl Del {
         if 1 < keys.len() {
             if self.if_etag.is_some() {
                 return Err(CommandError::Usage {
-                    what: "--if-etag is the version of one key, and several are named".to_owned(),
-                    advice: "name one key".to_owned(),
+                    what: "--if-etag applies to one key, but several were given".to_owned(),
+                    advice: "give one key".to_owned(),
                 });
             }
             let ops = keys.iter().map(|key| Op::delete(key)).collect();
@@ -201,7 +204,7 @@ async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<Output
     };
     if prefix.is_empty() {
         let advice =
-            "name a prefix, such as cart/; to delete all keys, use FLUSHALL on the Redis port";
+            "give a prefix, such as cart/; to delete all keys, use FLUSHALL on the Redis port";
         return Err(usage("the prefix is empty", advice));
     }
     let mut deleted = 0;

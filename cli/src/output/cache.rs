@@ -140,7 +140,7 @@ impl TopReport {
 
 /// Says who did not answer, if anybody.
 pub(super) fn missing(silent: &[String]) -> Option<String> {
-    (!silent.is_empty()).then(|| format!("no answer from {}", silent.join(", ")))
+    (!silent.is_empty()).then(|| format!("no response from {}", silent.join(", ")))
 }
 
 /// Returns them for people.

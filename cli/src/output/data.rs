@@ -101,7 +101,7 @@ impl Data {
     pub(super) fn remarks(&self) -> Option<String> {
         match self {
             Self::Transacted(done) if !done.answer.succeeded => {
-                Some("a condition did not hold: what `else` says was carried out".to_owned())
+                Some("a condition failed, so `else` was executed".to_owned())
             }
             Self::Many { keys, answer } => failed(keys, &answer.results),
             Self::Batched { keys, results } => failed(keys, results),
@@ -112,7 +112,7 @@ impl Data {
                 Some("there are more keys; --limit lists more of them".to_owned())
             }
             Self::Commanded(done) if done.result == Word::Nil => {
-                Some("the answer is nothing: no such key, or it was not to be changed".to_owned())
+                Some("the reply is nil: no such key, or it was not changed".to_owned())
             }
             Self::Imported(_, left) => left.remarks(),
             Self::Counted { .. }
@@ -254,8 +254,7 @@ impl Data {
 
 /// Says how old an export is, where it is stale.
 fn as_of(staleness_ms: Option<u64>) -> String {
-    let said =
-        |ms| format!("; what was written in the last {} before it may be missing", format_ms(ms));
+    let said = |ms| format!("; writes from the last {} before it may be missing", format_ms(ms));
     staleness_ms.map(said).unwrap_or_default()
 }
 
@@ -344,13 +343,13 @@ fn item_line(item: &Item) -> String {
 }
 
 fn deleted(result: &DeleteResult) -> &'static str {
-    if result.existed { "deleted" } else { "was not there" }
+    if result.existed { "deleted" } else { "did not exist" }
 }
 
 /// Returns the result of one operation, for display.
 fn line(result: &OpResult) -> String {
     match result {
-        OpResult::Get(GetResult { found: false, .. }) => "get     not there".to_owned(),
+        OpResult::Get(GetResult { found: false, .. }) => "get     not found".to_owned(),
         OpResult::Get(GetResult { value, value64, .. }) => match (value, value64) {
             (Some(text), _) => format!("get     {text}"),
             (None, base64) => format!("get     {} (base64url)", base64.clone().unwrap_or_default()),

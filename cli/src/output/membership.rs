@@ -75,7 +75,7 @@ impl Membership {
                 writeln!(out, "{}{}", sentence(operation), took.unwrap_or_default())
             }
             Self::History(operations) if operations.is_empty() => {
-                writeln!(out, "nothing was asked of this cluster yet")
+                writeln!(out, "this cluster has no operations yet")
             }
             Self::History(operations) => writeln!(out, "{}", history(operations, style)),
         }
@@ -113,26 +113,27 @@ fn next(operation: &Operation) -> Option<String> {
         (State::Running, _) => {
             let waits = operation.waits_for.as_ref().map(|why| format!("it waits: {why}\n"));
             Some(format!(
-                "{}it goes on by itself; `steadfast cluster history {} --wait` waits for its end",
+                "{}it continues in the background; `steadfast cluster history {} --wait` waits for \
+                 it",
                 waits.unwrap_or_default(),
                 operation.id
             ))
         }
         (State::Done, Kind::Remove) => {
-            Some("the node that has left ends by itself; its data directory can be deleted".into())
+            Some("the removed node exits automatically; its data directory can be deleted".into())
         }
         // The new one may be at the same place.
-        (State::Done, Kind::Replace) => Some("the node that has left ends by itself".into()),
-        (State::Done, Kind::Drain) if operation.warnings.is_empty() => {
-            Some(format!("stop it when you like; `steadfast node undrain {node}` takes it back"))
-        }
+        (State::Done, Kind::Replace) => Some("the removed node exits automatically".into()),
+        (State::Done, Kind::Drain) if operation.warnings.is_empty() => Some(format!(
+            "you can stop it now; `steadfast node undrain {node}` returns it to service"
+        )),
         (State::Done, Kind::Drain) => {
-            Some(format!("`steadfast node undrain {node}` takes the drain back"))
+            Some(format!("`steadfast node undrain {node}` cancels the drain"))
         }
         (State::Done, Kind::Pause) => {
             Some("`steadfast placement resume` lets replicas move again".into())
         }
-        (State::Failed, _) => Some("the cluster is as it was before".into()),
+        (State::Failed, _) => Some("the cluster is unchanged".into()),
         (State::Done, Kind::Add | Kind::Undrain | Kind::Resume) => None,
     }
 }
@@ -150,13 +151,13 @@ pub fn remaining(operation: &Operation) -> Option<String> {
 /// Returns the confirmation prompt.
 pub fn question(change: &Change) -> String {
     match change {
-        Change::Add { peer } => format!("Take the node at {peer} in?"),
+        Change::Add { peer } => format!("Add the node at {peer}?"),
         Change::Replace { node, peer } => {
-            format!("Have the node at {peer} take the place of n{node}, which leaves for good?")
+            format!("Permanently replace n{node} with the node at {peer}?")
         }
-        Change::Remove { node } => format!("Remove n{node} for good?"),
+        Change::Remove { node } => format!("Permanently remove n{node}?"),
         Change::Drain { node } => format!("Drain n{node}?"),
-        Change::Undrain { node } => format!("Take the drain of n{node} back?"),
+        Change::Undrain { node } => format!("Return n{node} to service?"),
         Change::Pause => "Pause placement?".to_owned(),
         Change::Resume => "Resume placement?".to_owned(),
     }
@@ -173,15 +174,15 @@ pub fn sentence(operation: &Operation) -> String {
     match operation.kind {
         Kind::Add if done => format!("{node} has joined"),
         Kind::Add => format!("{node} is joining"),
-        Kind::Replace if done => format!("{node} has taken the place of {old}"),
-        Kind::Replace => format!("{node} is taking the place of {old}"),
+        Kind::Replace if done => format!("{node} has replaced {old}"),
+        Kind::Replace => format!("{node} is replacing {old}"),
         Kind::Remove if done => format!("{node} has left"),
         Kind::Remove => format!("{node} is leaving"),
         Kind::Drain if done => format!("{node} is drained: it leads nothing and gets no replicas"),
-        Kind::Drain => format!("{node} is giving its leaders away"),
+        Kind::Drain => format!("{node} is transferring its leadership"),
         Kind::Undrain => format!("{node} may lead and get replicas again"),
         Kind::Pause => "placement is paused: no more replicas move".to_owned(),
-        Kind::Resume => "placement goes on".to_owned(),
+        Kind::Resume => "placement is resumed".to_owned(),
     }
 }
 
@@ -255,7 +256,7 @@ fn write_changes(
 /// Says what comes of a change that moves no replica.
 fn without_changes(change: &Change) -> &'static str {
     match change {
-        Change::Drain { .. } => "no replica moves: other nodes lead the shards that it leads",
+        Change::Drain { .. } => "no replica moves: only leadership is transferred",
         Change::Pause => "no replica moves until placement is resumed",
         Change::Add { .. }
         | Change::Replace { .. }
@@ -284,7 +285,7 @@ fn history(operations: &[Operation], style: Style) -> String {
             },
         ]
     };
-    let header = ["ID", "WHAT", "BEGUN (UTC)", "TOOK", "CHANGES", "BY", "REASON", "STATE"];
+    let header = ["ID", "WHAT", "STARTED (UTC)", "TOOK", "CHANGES", "BY", "REASON", "STATE"];
     let rows = operations.iter().map(row).collect();
     tables::fitted(&header, rows, &["ID", "TOOK", "CHANGES"], style)
 }

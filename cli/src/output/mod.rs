@@ -153,33 +153,34 @@ impl Output {
                 Some(format!("there is no key {}", visible::line(key)))
             }
             Self::Founded { answer, count: 1 } if answer.founded => Some(
-                "founded a cluster of 1 node, which has the only copy of everything; `steadfast node add \
-                 PEER_HOST:PORT`, twice, makes it one that can lose a node"
+                "bootstrapped a cluster of 1 node, which holds the only copy of the data; to \
+                 tolerate a failure, add two nodes with `steadfast node add PEER_HOST:PORT`"
                     .to_owned(),
             ),
             Self::Founded { answer, count } if answer.founded => Some(format!(
-                "founded a cluster of {count} nodes; look at it with `steadfast cluster status`"
+                "bootstrapped a cluster of {count} nodes; check it with `steadfast cluster status`"
             )),
-            Self::Founded { .. } => Some("the cluster exists already; nothing changed".to_owned()),
+            Self::Founded { .. } => Some("the cluster already exists; nothing changed".to_owned()),
             Self::Waited { goal, waited, report } if !report.meets(*goal) => {
                 let missing = report.missing(*goal).join("; ");
-                Some(format!("error: not so within {}: {missing}", millis(*waited)))
+                Some(format!("error: timed out after {}: {missing}", millis(*waited)))
             }
             Self::Waited { waited, .. } => Some(format!("waited {}", millis(*waited))),
             Self::Status(report) | Self::Topology(report) if !report.silent.is_empty() => {
                 let each = report.silent.iter().map(|s| format!("{} ({})", s.endpoint, s.why));
-                Some(format!("no answer from {}", each.collect::<Vec<_>>().join(", ")))
+                Some(format!("no response from {}", each.collect::<Vec<_>>().join(", ")))
             }
-            Self::Nodes(view) => view.node.map(|node| format!("as n{node} knows them")),
+            Self::Nodes(view) => view.node.map(|node| format!("as seen by n{node}")),
             Self::Cache(CacheReport { silent, .. }) | Self::TopKeys(TopReport { silent, .. }) => {
                 cache::missing(silent)
             }
             Self::Data(data) => data.remarks(),
-Self::Access(access) => access.remarks(),
+            Self::Access(access) => access.remarks(),
             Self::Stopped(stopped) => stopped.remarks(),
             Self::Membership(membership) => membership.remarks(),
             Self::Read { .. }
-            | Self::Eviction(_) | Self::Namespaces(_)
+            | Self::Eviction(_)
+            | Self::Namespaces(_)
             | Self::Stored { .. }
             | Self::Deleted { .. }
             | Self::Status(_)
@@ -189,7 +190,7 @@ Self::Access(access) => access.remarks(),
             | Self::Transferred(_)
             | Self::Snapshotted(_)
             | Self::Streamed
-| Self::Version { .. } => None,
+            | Self::Version { .. } => None,
         }
     }
 
@@ -224,7 +225,7 @@ Self::Access(access) => access.remarks(),
             Self::Deleted { deleted: Deleted { existed: true, .. }, .. } => {
                 writeln!(out, "deleted")
             }
-            Self::Deleted { .. } => writeln!(out, "was not there"),
+            Self::Deleted { .. } => writeln!(out, "did not exist"),
             Self::Data(data) => data.write_table(style, out),
             Self::Access(access) => writeln!(out, "{}", access.table(style)),
             Self::Stopped(stopped) => stopped.write_table(style, out),

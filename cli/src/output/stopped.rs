@@ -75,13 +75,13 @@ impl Stopped {
         }
         let shards = self.shards.iter();
         let damaged = shards.clone().flat_map(|shard| &shard.damaged);
-        said.extend(damaged.map(|what| format!("warning: {what}; something older had to do")));
+        said.extend(damaged.map(|what| format!("warning: {what}; older data was used instead")));
         for Missing { shard, nodes } in &self.missing {
             let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
             let nodes = nodes.join(", ");
             said.push(format!(
-                "warning: shard s{shard} is not in these directories; by the map {nodes} had it: name \
-                 their directories, too"
+                "warning: shard s{shard} is not in these directories; the map places it on \
+                 {nodes}: add their directories"
             ));
         }
         let (with, without): (Vec<_>, Vec<_>) =
@@ -92,19 +92,19 @@ impl Stopped {
         };
         if !without.is_empty() {
             said.push(format!(
-                "all of it was committed; left out: {}, not known to be committed, which may hold writes \
-                 that were acknowledged: --uncommitted exports them, too",
+                "all of it was committed; left out: {}, not known to be committed, which may hold \
+                 acknowledged writes: --uncommitted exports them too",
                 entries(&without)
             ));
         } else if !with.is_empty() {
             said.push(format!(
-                "{} of it may never have been committed: writes that were acknowledged, or that failed",
+                "{} of it may never have been committed: those writes may have succeeded or failed",
                 entries(&with)
             ));
         } else {
-            said.push("all of it was committed, and the logs hold nothing beyond".to_owned());
+            said.push("all of it was committed, and the logs have no later entries".to_owned());
         }
-        said.push("nodes whose directories are not here may have known later writes".to_owned());
+        said.push("nodes whose directories were not given may have later writes".to_owned());
         Some(said.join("\n"))
     }
 

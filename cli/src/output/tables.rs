@@ -111,7 +111,7 @@ pub(super) fn shard(shard: &Shard, style: Style, out: &mut dyn Write) -> io::Res
     for voter in &shard.voters {
         let is_up = shard.voters_up.contains(voter);
         let mut row =
-            vec![format!("n{voter}"), if is_up { "did not answer" } else { "down" }.to_owned()];
+            vec![format!("n{voter}"), if is_up { "did not respond" } else { "down" }.to_owned()];
         row.resize(9, "-".to_owned());
         rows.insert(*voter, row);
     }

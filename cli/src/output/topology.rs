@@ -97,7 +97,7 @@ impl Mark {
             Self::Learner => "learner",
             Self::Halted => "halted",
             Self::Down => "down",
-            Self::Unknown => "did not answer",
+            Self::Unknown => "did not respond",
             Self::Absent => "no replica",
         }
     }

@@ -24,7 +24,8 @@ impl Access {
     pub(super) fn remarks(&self) -> Option<String> {
         let said = match self {
             Self::Users(view) | Self::Roles(view) if !view.login_required => {
-                "warning: the nodes have no --token-file, so who does not log in may do everything"
+                "warning: the nodes have no --token-file, so unauthenticated clients have full \
+                 access"
             }
             Self::Token(_) => "keep this token: it cannot be shown again",
             Self::Users(_) | Self::Roles(_) | Self::Deleted => return None,

@@ -22,7 +22,7 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 /// The marker written to a node's log at each start.
 const START: &str = "--- start";
 /// Two fragments of the log line of a node that exits because it was removed.
-const LEFT: [&str; 2] = ["must not go on", "was taken off the cluster's map"];
+const LEFT: [&str; 2] = ["stopped after a fatal error", "was removed from the cluster"];
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -360,10 +360,10 @@ mod tests {
     #[test]
     fn removed_node_is_distinguished_from_a_failed_one() {
         let left =
-            "ERROR this node must not go on and has stopped: n4 was taken off the cluster's map; x";
+            "ERROR this node has stopped after a fatal error: n4 was removed from the cluster; x";
         assert!(logged_removal(&format!("--- start\nINFO it starts\n{left}\n")));
         // Of another node, or of the one that was here before.
-        let other = "INFO a peer is refused: n4 was taken off the cluster's map; x";
+        let other = "INFO a peer is refused: n4 was removed from the cluster; x";
         assert!(!logged_removal(&format!("--- start\n{other}\nERROR panicked\n")));
         assert!(!logged_removal(&format!("--- start\n{left}\n--- start\nERROR panicked\n")));
     }

@@ -48,7 +48,7 @@ impl Node {
             if limits::TEXT_BYTES_MAX < address.len() {
                 let (bytes, most) = (address.len(), limits::TEXT_BYTES_MAX);
                 return Err(StartError(format!(
-                    "an advertised address has {bytes} bytes; it may have {most}"
+                    "an advertised address has {bytes} bytes; the limit is {most}"
                 )));
             }
         }
@@ -81,7 +81,9 @@ impl Node {
         // Forwarded requests are answered or refused while the replicas are still open.
         self.inner.ctx.transport().take_leave(deadline).await;
         if timeout(HALT_TIMEOUT, self.halt()).await.is_err() {
-            tracing::warn!("the disk does not answer; nobody counts on what it had to write");
+            tracing::warn!(
+                "the disk is not responding; its pending writes were never acknowledged"
+            );
         }
     }
 
@@ -92,7 +94,7 @@ impl Node {
         self.inner.ctx.transport().tell_all();
         let is_alone = self.inner.ctx.table().meta().nodes().len() <= 1;
         if !self.inner.leaders.hand_over_all(deadline).await && !is_alone {
-            tracing::warn!("leadership could not be handed over");
+            tracing::warn!("leadership could not be transferred");
         }
     }
 
@@ -103,7 +105,7 @@ impl Node {
         self.inner.replicas.stop_all().await;
         self.inner.ctx.transport().shutdown().await;
         if let Err(error) = self.inner.ctx.directory.save_memory().await {
-            tracing::warn!(%error, "what is remembered of the peers could not be saved");
+            tracing::warn!(%error, "the peer state could not be saved");
         }
         self.inner.ctx.directory.wal().close().await;
         let writer = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -212,7 +214,7 @@ impl Inner {
         });
         self.spawn(|inner| async move {
             let error = inner.ctx.directory.keep_memory().await;
-            let why = format!("what is remembered of the peers cannot be saved: {error}");
+            let why = format!("the peer state cannot be saved: {error}");
             inner.ctx.tasks.fail(why);
         });
         self.spawn(|inner| async move {
@@ -260,7 +262,10 @@ impl Inner {
                 Ok(true) => kept_bytes = bytes,
                 Ok(false) => {}
                 Err(error) => {
-                    return self.ctx.tasks.fail(format!("the reserve cannot be written: {error}"));
+                    return self
+                        .ctx
+                        .tasks
+                        .fail(format!("the disk reserve cannot be written: {error}"));
                 }
             }
         }
@@ -271,11 +276,11 @@ impl Inner {
     fn check_tasks(&self) {
         self.ctx.tasks.reap();
         if let Some(why) = self.ctx.transport().panicked() {
-            self.ctx.tasks.fail(format!("a task of the transport has ended: {why}"));
+            self.ctx.tasks.fail(format!("a transport task has exited: {why}"));
         }
         for shard in self.replicas.all() {
             if let Some(why) = shard.panicked() {
-                self.ctx.tasks.fail(format!("a task of {} has ended: {why}", shard.group()));
+                self.ctx.tasks.fail(format!("a task of {} has exited: {why}", shard.group()));
             }
         }
     }

@@ -164,7 +164,7 @@ pub struct StartError(pub String);
 
 impl From<std::io::Error> for StartError {
     fn from(error: std::io::Error) -> Self {
-        Self(format!("the start was cut short: {error}"))
+        Self(format!("startup was interrupted: {error}"))
     }
 }
 

@@ -168,10 +168,8 @@ impl Shard {
     /// Rejects election requests while the guard is active.
     pub fn check_guard(&self) -> Result<(), Refused> {
         if self.inner.guard.is_up() {
-            let text = format!(
-                "{} has just been started; for one lease it takes no part in elections",
-                self.me()
-            );
+            let text =
+                format!("{} has just started; it stays out of elections for one lease", self.me());
             return Err(Refused::new(Reason::NotNow, text));
         }
         Ok(())

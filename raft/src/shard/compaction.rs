@@ -119,7 +119,7 @@ pub async fn run(
         let pause = match &saved {
             Ok(_) => SNAPSHOT_INTERVAL_MIN,
             Err(error) => {
-                tracing::warn!(%group, %error, "snapshot failed; the earlier ones stand");
+                tracing::warn!(%group, %error, "snapshot failed; earlier ones are intact");
                 SNAPSHOT_RETRY_INTERVAL
             }
         };

@@ -84,7 +84,10 @@ pub async fn fetch(
     let manifest: Manifest = request(peer, Kind::SnapshotManifest, group, ask).await?;
     let position = manifest.position;
     if manifest.group != group || Some(position) < at_least {
-        return Err(FetchError::Peer(format!("{} offers {position}, too early", peer.node())));
+        return Err(FetchError::Peer(format!(
+            "{} offers {position}, which is too old",
+            peer.node()
+        )));
     }
     let mut writer = snapshots.begin(position).await.map_err(SnapshotError::Io)?;
     for number in 0..manifest.chunks {
@@ -112,7 +115,7 @@ async fn request<A: Decode>(
         peer.request(kind, group, body).map_err(|error| FetchError::Peer(error.to_string()))?;
     let answer = match tokio::time::timeout(limits::CHUNK_ANSWER_TIMEOUT, waiting).await {
         Ok(answer) => answer.map_err(|error| FetchError::Peer(error.to_string()))?,
-        Err(_elapsed) => return Err(FetchError::Peer(format!("{} did not answer", peer.node()))),
+        Err(_elapsed) => return Err(FetchError::Peer(format!("{} did not respond", peer.node()))),
     };
     decode_answer(answer).map_err(|error| FetchError::Peer(error.to_string()))
 }
@@ -132,7 +135,8 @@ impl Shard {
         check_target(to, self.me())?;
         let served = self.inner.served.lock().await.clone();
         let served = served.filter(|data| data.manifest().position == position);
-        let data = served.ok_or_else(|| refused("that snapshot is not offered; ask anew"))?;
+        let data = served
+            .ok_or_else(|| refused("that snapshot is no longer offered; request a new one"))?;
         let chunk = data.chunk(number).await.map_err(|error| refused(error.to_string()))?;
         Ok(encode_answer(&Chunk(chunk)))
     }
@@ -143,7 +147,7 @@ impl Shard {
         let newest = self.snapshots().newest_position().await.map_err(|error| unkept(&error))?;
         if newest.is_none() || newest < at_least {
             if self.content().position < at_least {
-                return Err(refused("this replica has not applied as much"));
+                return Err(refused("this replica has not applied that far"));
             }
             let turn = self.inner.turns.asked().await;
             self.snapshot(turn).await.map_err(|error| unkept(&error))?;

@@ -88,7 +88,7 @@ impl RaftLogStorage<Types> for RaftLog {
     async fn save_vote(&mut self, new: &RaftVote) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
         self.0.save_vote(vote(new), signal(done)).await?;
-        synced.await.map_err(|_closed| io::Error::other("the log was closed under a vote"))
+        synced.await.map_err(|_closed| io::Error::other("the log was closed while saving a vote"))
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {

@@ -303,7 +303,7 @@ impl RaftSnapshotBuilder<Types> for Machine {
             return Ok(self.snapshots.of_nothing());
         }
         if let Err(error) = self.snapshots.save(content).await {
-            tracing::warn!(%error, "no snapshot of what is applied now; an older one must do");
+            tracing::warn!(%error, "cannot snapshot the current state; using an older snapshot");
         }
         let newest = self.snapshots.newest().await?;
         newest.ok_or_else(|| io::Error::other("there is no snapshot, and none can be written"))

@@ -166,7 +166,7 @@ impl Shard {
             Precondition::CommittedLeaderId { committed_leader_id: seen.vote.leader_id },
             Precondition::LastMembershipLogId { last_membership_log_id: *seen.stored.log_id() },
         ];
-        tracing::info!(group = %self.group(), what, "the members change");
+        tracing::info!(group = %self.group(), what, "changing the membership");
         let changed = self.raft().change_membership_if(members, true, same).await;
         changed.map(|_response| Step::Taken).map_err(|error| error.to_string())
     }
@@ -195,7 +195,7 @@ impl Shard {
             set.iter().filter(|it| answers(it)).count() <= set.len() / 2
         };
         let lacking = old.iter().chain([&wanted.voters]).find(|set| lacks_majority(set));
-        lacking.map(|set| Step::Waits(format!("no majority of {} answers", names(set))))
+        lacking.map(|set| Step::Waits(format!("no majority of {} responds", names(set))))
     }
 
     /// Transfers leadership to a replica that stays.
@@ -215,7 +215,7 @@ impl Shard {
         let heir =
             followers.into_iter().filter(stays).min_by_key(|it| (it.lag_entries, it.replica));
         let Some(heir) = heir else {
-            return Ok(Step::Waits("nobody who stays can lead in its place yet".into()));
+            return Ok(Step::Waits("no remaining voter can take over leadership yet".into()));
         };
         let done = self.transfer_to(heir.replica.node(), deadline).await;
         done.map(|()| Step::Taken).map_err(|error| error.to_string())

@@ -206,7 +206,7 @@ impl fmt::Debug for Inner {
 #[derive(Debug, thiserror::Error)]
 pub enum ShardError {
     /// The timers do not fit each other.
-    #[error("the Raft timers do not fit each other: {0}")]
+    #[error("the Raft timers are inconsistent: {0}")]
     Timers(String),
     /// openraft refused what the log and the snapshot say.
     #[error("{group} cannot start from its log and snapshot: {why}")]

@@ -73,7 +73,7 @@ impl Shard {
             true => None,
             false => Some(self.snapshots().begin(position).await.map_err(|error| refused(&error))?),
         };
-        tracing::info!(group = %self.group(), %position, skipped = has, "a snapshot is coming");
+        tracing::info!(group = %self.group(), %position, skipped = has, "receiving a snapshot");
         let SnapshotBegin { transfer: id, vote, manifest } = begin;
         *transfer = Some(Transfer { id, vote, manifest, tally: Tally::default(), writer });
         Ok(())
@@ -110,7 +110,7 @@ impl Shard {
             != manifest
         {
             self.snapshots().abandon(writer).await;
-            let text = "the chunks do not add up to what the manifest says";
+            let text = "the chunks do not match the manifest";
             return Err(Refused::new(Reason::Malformed, text));
         }
         let meta = snapshot_meta(&manifest)?;
@@ -126,11 +126,11 @@ fn current(slot: &mut Option<Transfer>, id: u64) -> Result<&mut Transfer, Refuse
 }
 
 fn unknown() -> Refused {
-    Refused::new(Reason::NotNow, "that transfer is not going on; begin anew")
+    Refused::new(Reason::NotNow, "that transfer is not in progress; start again")
 }
 
 fn refused(error: &impl std::error::Error) -> Refused {
-    Refused::new(Reason::NotNow, format!("the snapshot cannot be kept: {error}"))
+    Refused::new(Reason::NotNow, format!("the snapshot cannot be stored: {error}"))
 }
 
 impl std::fmt::Debug for Transfer {

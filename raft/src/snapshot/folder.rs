@@ -95,7 +95,7 @@ impl SnapshotFolder {
     /// Returns an empty directory for the files of a snapshot that is not published yet.
     pub(super) fn begin(&self, group: GroupId, position: LogPosition) -> io::Result<PathBuf> {
         if self.list(group)?.contains(&position) {
-            let what = format!("the snapshot of {group} at {position} is published already");
+            let what = format!("the snapshot of {group} at {position} is already published");
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, what));
         }
         let begun = with_suffix(&self.place(group, position), "tmp");

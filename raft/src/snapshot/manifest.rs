@@ -53,7 +53,7 @@ pub enum ManifestError {
     #[error("the manifest is damaged")]
     Damaged,
     /// They are a manifest that a newer version of this program wrote.
-    #[error("the manifest has version {0}; this program knows up to {VERSION}: run a newer one")]
+    #[error("the manifest has version {0}; this build supports up to {VERSION}: run a newer one")]
     Version(u16),
 }
 
@@ -138,7 +138,7 @@ pub fn load<E: From<SnapshotError>>(
     }
     let manifest = reader.manifest();
     if !tally.matches(manifest) {
-        let failure = ReadFailure::Damaged("the chunks are not those of the manifest".to_owned());
+        let failure = ReadFailure::Damaged("the chunks do not match the manifest".to_owned());
         return Err(failure.of(manifest.group, manifest.position).into());
     }
     Ok(())

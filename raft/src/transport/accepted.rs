@@ -46,7 +46,7 @@ pub(super) async fn listen(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {
             Err(error) => {
                 // Log only once: without a free descriptor, accept fails until another connection ends.
                 if !was_refused {
-                    tracing::warn!(%error, "peers cannot be accepted; it is tried again and again");
+                    tracing::warn!(%error, "cannot accept peer connections; retrying");
                 }
                 was_refused = true;
                 sleep(limits::REDIAL_MIN).await;
@@ -407,7 +407,7 @@ impl InboundConnection<'_> {
         let newest = *self.newest.borrow_and_update();
         check_newest(self.about.boot, newest)?;
         if self.about.purpose == Purpose::Requests && self.about.number < newest.connection {
-            let text = "a newer connection took this one's place";
+            let text = "a newer connection replaced this one";
             return Err(End::Closing(Refusal::new(Code::Replaced, text)));
         }
         Ok(())

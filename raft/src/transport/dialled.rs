@@ -42,9 +42,9 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost(error) => error.fmt(f),
-            Self::Told(refusal, _) => write!(f, "the other end says: {refusal}"),
+            Self::Told(refusal, _) => write!(f, "the peer says: {refusal}"),
             Self::Closing(refusal) => write!(f, "refused here: {refusal}"),
-            Self::Answered => f.write_str("the acceptor stops, and all was answered"),
+            Self::Answered => f.write_str("the peer is stopping, and all requests are complete"),
         }
     }
 }

@@ -231,7 +231,7 @@ impl Head {
         if head.starts_with(b"HTTP/") {
             return Err(Refusal::new(
                 Code::ClientPort,
-                "clients are served there, over HTTP; peers have a port of their own",
+                "that is an HTTP port for clients; peers have their own port",
             ));
         }
         if head[..8] != MAGIC {
@@ -299,8 +299,8 @@ impl Head {
 fn other_version(version: u16) -> Refusal {
     let (older, newer) = (version.min(VERSION), version.max(VERSION));
     let text = format!(
-        "the two nodes are of builds that do not talk: one speaks version {older} of the peer protocol, \
-         the other version {newer}; upgrade the one that speaks version {older}, the older build"
+        "incompatible builds: one node speaks version {older} of the peer protocol, the other \
+         version {newer}; upgrade the one that speaks version {older}"
     );
     Refusal::new(Code::Version, text)
 }
@@ -424,7 +424,7 @@ impl RecordedStream<'_> {
 }
 
 fn out_of_turn(message: &Message) -> End {
-    DecodeError::invalid(format!("a handshake out of turn: {}", message.name())).into()
+    DecodeError::invalid(format!("an unexpected handshake message: {}", message.name())).into()
 }
 
 /// Checks a caller's hello: cluster, ids and purpose. `known`: whether the node that it claims to be is in the
@@ -441,15 +441,14 @@ pub(super) fn check_caller(own: &PeerInfo, hello: &Hello, known: bool) -> Result
     if hello.to != Some(own.node) {
         let wanted = hello.to.unwrap_or_default();
         let text = format!(
-            "this is {}, not {wanted}: that address leads to the wrong node; see that each node is \
-             started with the --advertise-peer that leads to itself",
+            "this is {}, not {wanted}: that address leads to the wrong node; check each node's \
+             --advertise-peer",
             own.node
         );
         return Err(Refusal::new(Code::WrongNode, text));
     }
     if !known || caller.node == own.node {
-        let text =
-            format!("{} is not known here as another node of this cluster (yet)", caller.node);
+        let text = format!("{} is not (yet) known here as a node of this cluster", caller.node);
         return Err(Refusal::new(Code::Stranger, text));
     }
     check_address(own.node, own_address, &hello.presented)
@@ -459,8 +458,8 @@ pub(super) fn check_caller(own: &PeerInfo, hello: &Hello, known: bool) -> Result
 fn of_no_cluster(meant: Option<NodeId>, here: &Address) -> String {
     let Some(meant) = meant else { return "this node belongs to no cluster yet".into() };
     format!(
-        "the node there belongs to no cluster yet; if {meant} has lost its disk, the new one can take \
-         its place: steadfast node replace {} --with {here}",
+        "the node there belongs to no cluster yet; if {meant} has lost its disk, replace it: \
+         steadfast node replace {} --with {here}",
         meant.0
     )
 }
@@ -477,8 +476,8 @@ pub(super) fn check_address(
     let node = other.member.map_or(NodeId::default(), |member| member.node);
     let (one, two) = (own.min(node), own.max(node));
     let text = format!(
-        "{one} and {two} both announce the address {own_address}; start the one that is wrong with \
-         its own --advertise-peer"
+        "{one} and {two} both advertise the address {own_address}; give each its own \
+         --advertise-peer"
     );
     Err(Refusal::new(Code::WrongNode, text))
 }
@@ -488,8 +487,8 @@ pub(super) fn check_callee(own: Member, to: NodeId, hello: &Hello) -> Result<(),
     let callee = same_cluster(own, &hello.presented)?;
     if callee.node != to {
         let text = format!(
-            "{to} was dialled and {} answered: that address leads to the wrong node; see that each \
-             node is started with the --advertise-peer that leads to itself",
+            "{to} was dialled but {} responded: that address leads to the wrong node; check each \
+             node's --advertise-peer",
             callee.node
         );
         return Err(Refusal::new(Code::WrongNode, text));
@@ -508,6 +507,6 @@ fn same_cluster(own: Member, other: &PeerInfo) -> Result<Member, Refusal> {
             let text = format!("cluster {} here, {} there", own.cluster, member.cluster);
             Err(Refusal::new(Code::WrongCluster, text))
         }
-        None => Err(Refusal::new(Code::WrongCluster, "the other end belongs to no cluster yet")),
+        None => Err(Refusal::new(Code::WrongCluster, "the peer belongs to no cluster yet")),
     }
 }

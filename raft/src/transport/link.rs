@@ -29,7 +29,7 @@ pub enum NotSent {
         node: NodeId,
     },
     /// Too much is in flight already.
-    #[error("{what} to {node} are at their bound of {bound}")]
+    #[error("{what} to {node} are at their limit of {bound}")]
     Full {
         /// The target node.
         node: NodeId,
@@ -50,7 +50,7 @@ pub enum NotSent {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
     /// The connection ended first. Whether the peer executed the request is unknown.
-    #[error("the connection to {node} ended before the answer came")]
+    #[error("the connection to {node} closed before the response arrived")]
     Lost {
         /// The target node.
         node: NodeId,
@@ -185,10 +185,10 @@ impl Link {
         let answer = match frame.kind {
             ANSWER => Ok(frame.body),
             REFUSED => Err(Refused::decode(frame.body)?),
-            other => return Err(DecodeError::Invalid(format!("an answer of kind {other}"))),
+            other => return Err(DecodeError::Invalid(format!("a response of kind {other}"))),
         };
         let sender = self.state().unanswered.remove(&frame.correlation);
-        let sender = sender.ok_or_else(|| DecodeError::invalid("an answer to nothing"))?;
+        let sender = sender.ok_or_else(|| DecodeError::invalid("a response without a request"))?;
         // The waiter is gone if its deadline has passed.
         drop(sender.send(answer));
         Ok(())
@@ -201,11 +201,11 @@ impl State {
             return Err(NotSent::NotConnected { node });
         }
         if FRAMES_INFLIGHT_MAX <= self.unanswered.len() {
-            let (what, bound) = ("requests without an answer", FRAMES_INFLIGHT_MAX);
+            let (what, bound) = ("pending requests", FRAMES_INFLIGHT_MAX);
             return Err(NotSent::Full { node, what, bound });
         }
         if SEND_QUEUE_BYTES_MAX < self.unsent_bytes + body_bytes {
-            let (what, bound) = ("bytes on their way", SEND_QUEUE_BYTES_MAX);
+            let (what, bound) = ("bytes in flight", SEND_QUEUE_BYTES_MAX);
             return Err(NotSent::Full { node, what, bound });
         }
         Ok(())

@@ -241,7 +241,7 @@ impl Inner {
 
     /// Reports that this node must stop. The first reason is kept.
     fn stop(&self, refusal: &Refusal) {
-        tracing::error!(%refusal, "a peer knows that this node must stop");
+        tracing::error!(%refusal, "a peer reports that this node must stop");
         self.stop.send_if_modified(|stop| {
             let first = stop.is_none();
             stop.get_or_insert_with(|| refusal.clone());
@@ -339,7 +339,10 @@ impl Transport {
         // The task of a peer goes on for as long as the peer is listed.
         let lost = |dialled: &Dialled| {
             let node = dialled.known.node;
-            dialled.task.is_finished().then(|| format!("nobody connects to {node} any more"))
+            dialled
+                .task
+                .is_finished()
+                .then(|| format!("the task that connects to {node} has exited"))
         };
         let lost = self.inner.peers().values().find_map(lost);
         lost.or_else(|| runtime::reap(&mut self.inner.listening()))
@@ -361,7 +364,7 @@ impl Transport {
         self.inner.closing.send_replace(true);
         for mut task in self.inner.take_tasks() {
             if timeout_at(deadline, &mut task).await.is_err() {
-                tracing::warn!("a peer still waited for answers at the end");
+                tracing::warn!("a peer was still waiting for responses at shutdown");
                 task.abort();
             }
         }

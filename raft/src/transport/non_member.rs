@@ -14,14 +14,14 @@ use crate::net::Address;
 use crate::types::{GroupId, NodeId};
 
 /// The error for an address that speaks HTTP.
-pub const CLIENT_PORT: &str = "is an HTTP port, where a node serves clients; name the one for its peers, as in its \
-                               --advertise-peer";
+pub const CLIENT_PORT: &str =
+    "is a node's HTTP port; use its peer address, as in its --advertise-peer";
 
 /// Why a request to a non-member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     /// The request was not sent.
-    #[error("{address} could not be asked: {why}")]
+    #[error("the request to {address} was not sent: {why}")]
     NotSent {
         /// Where it should be.
         address: Address,
@@ -35,13 +35,13 @@ pub enum AskError {
         address: Address,
     },
     /// The request was sent but not answered: its outcome is unknown.
-    #[error("{address} was asked and did not answer")]
+    #[error("{address} did not respond")]
     Lost {
         /// Where it is.
         address: Address,
     },
     /// One of the two ends rejected the handshake.
-    #[error("{address} cannot be talked to: {refusal}")]
+    #[error("the handshake with {address} was refused: {refusal}")]
     TurnedAway {
         /// Where it is.
         address: Address,

@@ -83,8 +83,8 @@ impl Refusal {
     /// Tells a node that it was removed from the cluster.
     pub fn left(node: NodeId) -> Self {
         let text = format!(
-            "{node} was taken off the cluster's map; what it had is elsewhere; to use this machine \
-             again, start a node on an empty directory and add it"
+            "{node} was removed from the cluster; its data is on other nodes; to reuse this \
+             machine, start a node on an empty directory and add it"
         );
         Self::new(Code::Left, text)
     }

@@ -41,7 +41,7 @@ pub struct Token(Arc<[u8]>);
 pub enum BadToken {
     /// It has too few or too many bytes.
     #[error(
-        "a token has {} to {} bytes, and this has {bytes}",
+        "a token must be {} to {} bytes, but this one has {bytes}",
         limits::TOKEN_BYTES_MIN,
         limits::TOKEN_BYTES_MAX
     )]
@@ -50,7 +50,7 @@ pub enum BadToken {
         bytes: usize,
     },
     /// It has a byte that no HTTP header can carry.
-    #[error("a token has only visible ASCII characters, no spaces")]
+    #[error("a token must be printable ASCII, without spaces")]
     Bytes,
 }
 

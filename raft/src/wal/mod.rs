@@ -174,7 +174,7 @@ pub enum Start {
 
 /// The writer has stopped: the node is going down. Changes not yet called back may or may not become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the log has stopped; the node is going down, start it again")]
+#[error("the log has stopped; the node is shutting down, restart it")]
 pub struct LogClosed;
 
 impl From<LogClosed> for std::io::Error {
@@ -188,8 +188,8 @@ impl From<LogClosed> for std::io::Error {
 pub enum WalError {
     /// The disk failed.
     #[error(
-        "cannot {action} {path}: {source}; the log is as it was before; \
-         check the disk and its permissions, then start again"
+        "cannot {action} {path}: {source}; the log is unchanged; check the disk and its \
+         permissions, then start again"
     )]
     Io {
         /// What was tried.
@@ -214,8 +214,8 @@ pub enum WalError {
     },
     /// The log belongs to another directory.
     #[error(
-        "{path} belongs to the log of directory {found}, not of this one, {expected}; nothing was \
-         changed; put back the files that belong here, or start with the other directory"
+        "{path} belongs to the log of directory {found}, not {expected}; nothing was changed; \
+         restore this directory's own files, or start with the other directory"
     )]
     Foreign {
         /// The file.

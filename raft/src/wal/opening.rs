@@ -104,11 +104,11 @@ fn found(place: &Place, config: WalConfig, align: usize) -> Result<Tail, WalErro
         place.disk.sync_dir(directory).map_err(failed("sync", directory))?;
     }
     let mut segments = Segments::new(Arc::clone(&place.disk), &directory, config.segment_bytes);
-    let secret = Secret::random().map_err(failed("draw a secret for", &directory))?;
-    let file = segments.take().map_err(failed("begin a log in", &directory))?;
+    let secret = Secret::random().map_err(failed("generate a secret for", &directory))?;
+    let file = segments.take().map_err(failed("create a log in", &directory))?;
     let live = Arc::new(LiveSegment { file, secret });
     let mut tail = new_tail(place, config, align, segments, Archive::default(), live);
-    tail.begin(SegmentId(1)).map_err(failed("begin a log in", &directory))?;
+    tail.begin(SegmentId(1)).map_err(failed("create a log in", &directory))?;
     tail.sync().map_err(failed("sync", &directory))?;
     Ok(tail)
 }

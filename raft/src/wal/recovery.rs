@@ -141,7 +141,7 @@ impl<'a> Recovery<'a> {
     /// Walks the whole chain. Returns the index that it builds, and where it ends.
     pub(super) fn walk(&mut self) -> Result<(Index, End), WalError> {
         let Some((&highest, &file)) = self.heads.last_key_value() else {
-            return Err(self.damaged("no segment has a head that verifies".to_owned()));
+            return Err(self.damaged("no segment has a valid header".to_owned()));
         };
         let bytes = read(&self.files[file])?;
         let last = self.chain(highest, &bytes).pop().expect("its head verifies").header;
@@ -158,9 +158,7 @@ impl<'a> Recovery<'a> {
             let head = batches.first().expect("its head verifies");
             if head.segment_bytes() != Some(self.files[file].bytes) {
                 let path = self.files[file].path.display();
-                return Err(
-                    self.damaged(format!("{path} has not the length that it was made with"))
-                );
+                return Err(self.damaged(format!("{path} does not have its original length")));
             }
             if end.as_ref().is_some_and(|end| !end.leads_to(&head.header, self.secrets[&segment])) {
                 return Err(self.damaged(format!("batches before segment {} are gone", segment.0)));
@@ -195,7 +193,7 @@ impl<'a> Recovery<'a> {
             let read = (skip <= batch.payload.len()).then(|| batch.payload.slice(skip..));
             let read = read.as_ref().and_then(records);
             for record in
-                read.ok_or_else(|| self.damaged(format!("batch {sequence} is strange")))?
+                read.ok_or_else(|| self.damaged(format!("batch {sequence} is malformed")))?
             {
                 if let Record::Close(secret) = record {
                     announced = Some(secret);
@@ -235,7 +233,8 @@ impl<'a> Recovery<'a> {
             }
             if last < header.synced && !Mutant::DamagedLogAccepted.is_on() {
                 return Err(self.damaged(format!(
-                    "it ends with batch {last}, yet batch {} says that up to {} all was durable",
+                    "it ends with batch {last}, but batch {} says that everything up to {} was \
+                     durable",
                     header.sequence, header.synced
                 )));
             }

@@ -34,7 +34,7 @@ use crate::types::{GroupId, Sequence};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Full {
     /// It is at its bound: in segments until a snapshot is published, or in memory until it is written.
-    #[error("the log is at its bound until the next snapshot is published; try again soon")]
+    #[error("the log is full until the next snapshot completes; try again soon")]
     Log,
     /// The disk has no room for the largest entry.
     #[error("the disk is full; free some space on the disk of the data directory")]

@@ -110,8 +110,8 @@ impl Writer {
             Err(error) => {
                 tracing::error!(
                     %error,
-                    "the log cannot be written; what was not acknowledged may be lost; aborting: \
-                     check the disk, then start again"
+                    "the log cannot be written; unacknowledged writes may be lost; aborting: check \
+                     the disk, then start again"
                 );
                 std::process::abort();
             }
@@ -222,7 +222,7 @@ impl Writer {
             Err(error) if self.is_stuck => {
                 self.tail.gauges.close(is_full(&error));
                 if !was_stuck {
-                    tracing::error!(%error, "the log cannot be written now; it waits until it can");
+                    tracing::error!(%error, "the log cannot be written now; waiting until it can");
                 }
                 Ok(false)
             }

@@ -122,7 +122,7 @@ pub(super) async fn export(
             return None;
         }
         let page = Box::pin(export.page()).await.map_err(|error| {
-            tracing::warn!(%error, keys = export.asked.keys, "an export is cut");
+            tracing::warn!(%error, keys = export.asked.keys, "an export was interrupted");
             export.ended = true;
             io::Error::other(error)
         });
@@ -314,7 +314,7 @@ enum Cut {
     #[error(transparent)]
     Unread(#[from] RequestError),
     /// A list changes faster than it can be read.
-    #[error("the list {} changes while it is read", .0.escape_ascii())]
+    #[error("the list {} changed while it was being read", .0.escape_ascii())]
     Moving(Bytes),
 }
 

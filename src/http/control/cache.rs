@@ -68,7 +68,7 @@ fn parse(uri: &Uri) -> Result<(Rank, usize), Box<Problem>> {
     let query = Query::parse(uri, &[Name::By, Name::Limit])?;
     let refuse = |detail: String| {
         let hint = "GET /v1/cache/keys?by=bytes&limit=20, or by=uses";
-        refused(400, "bad-parameter", "The keys cannot be ranked so", detail, hint)
+        refused(400, "bad-parameter", "Invalid key ranking", detail, hint)
     };
     let rank = match query.get(Name::By) {
         None | Some("bytes") => Rank::Bytes,

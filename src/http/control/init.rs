@@ -18,8 +18,8 @@ pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 /// Default bootstrap timeout: it dials every node.
 pub(super) const TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;
 
-const NAME_EACH: &str = "name the peer address of each node once: --node a:7401 --node b:7401 \
-                         --node c:7401, or {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]}";
+const NAME_EACH: &str = "list each node's peer address once: --node a:7401 --node b:7401 --node \
+                         c:7401, or {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]}";
 const EXAMPLE: &str = "send {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]} as application/json";
 
 /// Rejects a body not declared as JSON.
@@ -30,23 +30,21 @@ pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 /// Reads the body.
 pub(super) fn parse(bytes: &[u8]) -> Result<InitRequest, Box<Problem>> {
     let wire: Wire = body::parse_json(bytes, EXAMPLE)?;
-    let refuse = |detail: String| {
-        refused(400, "bad-init", "These nodes cannot be a cluster", detail, NAME_EACH)
-    };
+    let refuse = |detail: String| refused(400, "bad-init", "Invalid node list", detail, NAME_EACH);
     if wire.nodes.is_empty() || limits::NODES_MAX < wire.nodes.len() {
         let detail = format!(
-            "{} nodes are listed; a cluster begins with 1, or with 3 to {}",
+            "{} nodes are listed; a new cluster needs 1, or 3 to {}",
             wire.nodes.len(),
             limits::NODES_MAX
         );
         return Err(refuse(detail));
     }
     if let Some(bad) = wire.nodes.iter().find(|node| !is_address(node)) {
-        return Err(refuse(format!("{bad:?} is no HOST:PORT")));
+        return Err(refuse(format!("{bad:?} is not HOST:PORT")));
     }
     let mut seen = BTreeSet::new();
     if let Some(twice) = wire.nodes.iter().find(|node| !seen.insert(node.as_str())) {
-        return Err(refuse(format!("{twice} is there twice")));
+        return Err(refuse(format!("{twice} is listed twice")));
     }
     let Wire { nodes, shards, replicas } = wire;
     Ok(InitRequest { nodes: nodes.into_iter().map(Address).collect(), shards, replicas })

@@ -41,8 +41,8 @@ use crate::http::{App, auth, body};
 /// Longest body: an address, a number and their names.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
-const JOIN_EXAMPLE: &str = "send {\"peer\": \"d:7401\"} as application/json, and with \"replaces\": 2 to \
-                            have it take the place of node 2";
+const JOIN_EXAMPLE: &str =
+    "send {\"peer\": \"d:7401\"} as application/json; add \"replaces\": 2 to replace node 2";
 const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 
 /// Options common to all membership changes.
@@ -206,8 +206,8 @@ impl ChangeOptions {
         let query = Query::parse(uri, &known)?;
         let planned = query.get(Name::Plan).map(|text| {
             number(text).map(Epoch).ok_or_else(|| {
-                let detail = format!("plan={text} is no version of a plan");
-                bad_parameter(detail, "plan=41: the `version` of what dry_run=true answered")
+                let detail = format!("plan={text} is not a plan version");
+                bad_parameter(detail, "plan=41: the `version` returned by dry_run=true")
             })
         });
         Ok(Self {
@@ -226,11 +226,11 @@ fn reason<'a>(query: &'a Query<'_>) -> Result<&'a str, Box<Problem>> {
     if REASON_BYTES_MAX < reason.len() {
         let bytes = reason.len();
         return Err(refuse(format!(
-            "the reason has {bytes} bytes, and {REASON_BYTES_MAX} at most"
+            "the reason has {bytes} bytes; the limit is {REASON_BYTES_MAX}"
         )));
     }
     if reason.chars().any(char::is_control) {
-        return Err(refuse("the reason has characters that are none of a text's".to_owned()));
+        return Err(refuse("the reason contains control characters".to_owned()));
     }
     Ok(reason)
 }
@@ -238,9 +238,9 @@ fn reason<'a>(query: &'a Query<'_>) -> Result<&'a str, Box<Problem>> {
 fn parse_join(bytes: &[u8]) -> Result<ChangeRequest, Box<Problem>> {
     let JoinRequest { peer, replaces } = body::parse_json(bytes, JOIN_EXAMPLE)?;
     if !init::is_address(&peer) {
-        let detail = format!("{peer:?} is no HOST:PORT that can be dialled");
+        let detail = format!("{peer:?} is not a usable HOST:PORT");
         let title = "The new node's address cannot be used";
-        let hint = "name what its peers dial, as in its --advertise-peer";
+        let hint = "send its --advertise-peer address";
         return Err(refused(400, "bad-address", title, detail, hint));
     }
     let peer = Address(peer);
@@ -254,7 +254,7 @@ fn parse_join(bytes: &[u8]) -> Result<ChangeRequest, Box<Problem>> {
 fn node_in(path: &str) -> Result<NodeId, Box<Problem>> {
     let id = path.split('/').nth(4).unwrap_or_default();
     let known = number(id).and_then(|id| u32::try_from(id).ok()).map(NodeId);
-    known.ok_or_else(|| no_such_node(&format!("{id:?} is no node's number")))
+    known.ok_or_else(|| no_such_node(&format!("{id:?} is not a node ID")))
 }
 
 /// Reads digits, and nothing else.
@@ -264,8 +264,8 @@ fn number(text: &str) -> Option<u64> {
 
 fn no_such_operation(id: &str) -> Box<Problem> {
     let detail = format!("this node knows of no operation {id}");
-    let hint = "see `steadfast cluster history`: old ones are forgotten, and one that has just begun may \
-                not be known to every node yet";
+    let hint = "see `steadfast cluster history`: old operations are dropped, and a new one may not \
+                have reached every node yet";
     refused(404, code::NO_SUCH_OPERATION, "There is no such operation", detail, hint)
 }
 
@@ -375,10 +375,16 @@ fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
         }
         ChangeError::Already(_) | ChangeError::Conflict(_) => {
             let hint = "see `steadfast cluster status` and `steadfast cluster history`";
-            refused(409, "change-conflict", "That cannot be done as things are", detail, hint)
+            refused(
+                409,
+                "change-conflict",
+                "The change conflicts with the cluster's state",
+                detail,
+                hint,
+            )
         }
         ChangeError::Unsafe(plan) => {
-            let title = "The cluster refuses what would not be safe";
+            let title = "The change is unsafe";
             refused(409, code::UNSAFE_CHANGE, title, detail, alternative(plan, asked))
         }
         ChangeError::Outdated { .. } => refused(
@@ -386,19 +392,19 @@ fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
             code::PLAN_OUTDATED,
             "The cluster has changed since the plan was made",
             detail,
-            "plan again, look at what has changed, and decide anew",
+            "request a new plan and review it",
         ),
         ChangeError::Unavailable(_) => unavailable(
             "change-unavailable",
-            "It has not begun",
+            "The change was not started",
             detail,
-            "see that the nodes run and reach each other, then ask again",
+            "check that the nodes are running and can reach each other, then retry",
         ),
         ChangeError::Unknown(_) => unfinished(
             "change-unfinished",
-            "It may have begun",
+            "The change may have started",
             detail,
-            "see `steadfast cluster history`; asking again does no harm, for nothing begins twice",
+            "see `steadfast cluster history`; retrying is safe",
         ),
     }
 }
@@ -415,20 +421,20 @@ fn peer_port(named: &Address, asked: &ChangeRequest) -> String {
     } else {
         format!("steadfast node add {peer}")
     };
-    format!("{command}   # unless its --peer names another port")
+    format!("{command}   # adjust the port if its --peer differs")
 }
 
 /// Suggests an alternative to a rejected change.
 fn alternative(plan: &plan::Plan, asked: &ChangeRequest) -> String {
     if !plan.blocked.iter().all(|blocked| blocked.wants_node) {
-        return "steadfast cluster status   # start what is down, then ask again".to_owned();
+        return "steadfast cluster status   # start the nodes that are down, then retry".to_owned();
     }
     let add = "steadfast node add PEER_HOST:PORT";
     if let ChangeRequest::Remove { node } = asked {
         let replace = format!("steadfast node replace {} --with PEER_HOST:PORT", node.0);
         return format!("{replace}   # or first: {add}");
     }
-    format!("{add}   # then ask again")
+    format!("{add}   # then retry")
 }
 
 #[cfg(test)]
@@ -517,7 +523,7 @@ mod tests {
                 Retry::Never,
             ),
             (
-                ChangeError::Conflict("n3 is drained already".to_owned()),
+                ChangeError::Conflict("n3 is already drained".to_owned()),
                 409,
                 "change-conflict",
                 Outcome::NotApplied,
@@ -591,11 +597,11 @@ mod tests {
     #[test]
     fn change_already_in_effect_has_an_empty_plan() {
         let already =
-            Already { at: Epoch(9), why: "n1 is drained already".into(), operation: None };
+            Already { at: Epoch(9), why: "n1 is already drained".into(), operation: None };
         let plan = serde_json::to_value(of_already(&already)).expect("JSON");
         let expected = serde_json::json!({
             "version": 9, "changes": [], "blocked": [], "warnings": [],
-            "already": { "why": "n1 is drained already", "operation": null },
+            "already": { "why": "n1 is already drained", "operation": null },
         });
         assert_eq!(plan, expected);
     }

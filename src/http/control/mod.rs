@@ -153,7 +153,7 @@ async fn bootstrap(node: &Node, request: Request) -> Handled {
 fn shard_in(path: &str) -> Result<ShardId, Box<Problem>> {
     let id = path.split('/').nth(3).unwrap_or("");
     let number = id.parse().ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()));
-    number.map(ShardId).ok_or_else(|| no_such_shard(&format!("{id:?} is no shard's number")))
+    number.map(ShardId).ok_or_else(|| no_such_shard(&format!("{id:?} is not a shard ID")))
 }
 
 fn no_such_shard(detail: &str) -> Box<Problem> {

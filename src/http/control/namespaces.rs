@@ -62,10 +62,12 @@ fn parse(name: String, asked: &NamespaceRequest) -> Result<Namespace, Box<Proble
     let prefix = asked.prefix.strip_suffix('*').unwrap_or(&asked.prefix);
     if asked.prefix.is_empty() || prefix.contains('*') || limits::TEXT_BYTES_MAX < prefix.len() {
         let max = limits::TEXT_BYTES_MAX;
-        return Err(invalid(format!("a prefix has 1 to {max} bytes, and a star only at its end")));
+        return Err(invalid(format!(
+            "a prefix must be 1 to {max} bytes, with `*` only at the end"
+        )));
     }
     let size = |text: &str| match text.parse().map_err(invalid)? {
-        Size(0) => Err(invalid("a size of 0 allows nothing; leave it out for no limit".to_owned())),
+        Size(0) => Err(invalid("a size of 0 allows nothing; omit it for no limit".to_owned())),
         Size(bytes) => Ok(bytes),
     };
     let policy = asked.policy.as_deref().map(str::parse).transpose();
@@ -87,7 +89,7 @@ fn outcome(app: &App, edited: Result<Result<Namespaces, NamespaceError>, Request
     match edited {
         Ok(Ok(all)) => Ok(answer(&all)),
         Ok(Err(error @ NamespaceError::NotFound(_))) => {
-            Err(refused(404, "no-such-name", "The name is not known", error.to_string(), HINT))
+            Err(refused(404, "no-such-name", "Unknown name", error.to_string(), HINT))
         }
         Ok(Err(error)) => Err(invalid(error.to_string())),
         Err(error) => {

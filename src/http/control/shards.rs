@@ -87,14 +87,14 @@ fn transfer_error(error: &TransferError) -> Box<Problem> {
         TransferError::TimedOut { leader, .. } => {
             let leads = match leader {
                 Some(leader) => format!("node {} leads", leader.0),
-                None => "who leads is not known here".to_owned(),
+                None => "this node does not know the leader".to_owned(),
             };
             unfinished(
                 "transfer-unfinished",
-                "The node was not seen to lead",
+                "The leadership transfer was not confirmed",
                 format!("{detail}; {leads}"),
-                "see `steadfast cluster status`, then send the same request again: it does nothing \
-                 if the node leads by then",
+                "see `steadfast cluster status`, then retry: it does nothing if the node already \
+                 leads",
             )
         }
     }
@@ -104,11 +104,11 @@ fn transfer_error(error: &TransferError) -> Box<Problem> {
 fn of_refusal(why: &Refusal) -> (&'static str, &'static str) {
     match why {
         Refusal::Joint => ("membership-changing", "wait until the change of voters is complete"),
-        Refusal::NotVoter { .. } => ("not-a-voter", "name one of the nodes that vote"),
-        Refusal::Unreachable => ("unreachable", "see that the node runs, then try again"),
+        Refusal::NotVoter { .. } => ("not-a-voter", "choose one of the voters"),
+        Refusal::Unreachable => ("unreachable", "check that the node is running, then try again"),
         Refusal::Lags { .. } => ("lagging", "wait until the node has caught up, then try again"),
-        Refusal::Draining => ("draining", "name a node that stays, or wait until it is back"),
-        Refusal::DiskFull => ("disk-full", "make room on the node's disk, or name another node"),
+        Refusal::Draining => ("draining", "choose another node, or wait until this one is back"),
+        Refusal::DiskFull => ("disk-full", "free space on the node's disk, or choose another node"),
         Refusal::JustStarted => ("just-started", "try again in a second"),
     }
 }
@@ -120,30 +120,30 @@ fn snapshot_error(error: &SnapshotFailure) -> Box<Problem> {
         SnapshotFailure::NoReplica { .. } => no_such_shard(&detail),
         SnapshotFailure::Nothing { .. } => unavailable(
             "founding",
-            "The cluster is still being founded",
+            "The cluster is still bootstrapping",
             detail,
-            "wait a moment; if it lasts, repeat `steadfast cluster init`",
+            "wait a moment; if it persists, repeat `steadfast cluster init`",
         ),
         SnapshotFailure::Overloaded { .. } => {
-            unavailable("overloaded", "The node has too much to do", detail, "wait and retry")
+            unavailable("overloaded", "The node is overloaded", detail, "wait and retry")
         }
         SnapshotFailure::Failed { .. } => unavailable(
             "snapshot-failed",
             "No snapshot was taken",
             detail,
-            "the earlier ones stand; see that the disk has room and can be written",
+            "earlier snapshots are intact; check that the disk is writable and has free space",
         ),
         SnapshotFailure::Waiting { .. } => unfinished(
             "snapshot-waiting",
-            "The snapshot waits for its turn",
+            "The snapshot is queued",
             detail,
-            "ask again with a longer `timeout`, or later: asking again does no harm",
+            "retry later, or with a longer `timeout`; retrying is safe",
         ),
         SnapshotFailure::Unfinished { .. } => unfinished(
             "snapshot-unfinished",
             "The snapshot is not done yet",
             detail,
-            "ask again: what is applied by then is what it covers",
+            "retry; the snapshot covers everything applied by then",
         ),
     }
 }
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(status_and_code(&unknown), (404, "no-such-node"));
         let none = transfer_error(&TransferError::NoLeader { shard: SHARD, waited_ms: 9 });
         assert_eq!((status_and_code(&none), none.retry), ((503, "no-leader"), Retry::Safe));
-        for (leader, says) in [(Some(NodeId(1)), "node 1 leads"), (None, "not known")] {
+        for (leader, says) in [(Some(NodeId(1)), "node 1 leads"), (None, "does not know")] {
             let error = TransferError::TimedOut { shard: SHARD, node: NodeId(2), leader };
             let problem = transfer_error(&error);
             assert_eq!(status_and_code(&problem), (504, "transfer-unfinished"));

@@ -62,7 +62,7 @@ pub(in crate::http) fn set_user<'a>(
         let read = setting::read(app, request, USER_EXAMPLE).await.map_err(|mut problem| {
             if problem.code == "bad-json" {
                 // The parser's message may quote the password.
-                "it has up to three fields: a list roles, a text password, and enabled"
+                "it takes up to three fields: roles (a list), password (a string) and enabled"
                     .clone_into(&mut problem.detail);
             }
             problem
@@ -144,12 +144,10 @@ fn problem(app: &App, error: &EditError) -> Box<Problem> {
     let (detail, hint) = (error.to_string(), "GET /v1/users shows users, tokens and roles");
     match error {
         EditError::Invalid(_) => {
-            let hint = "docs/security.md says what users and roles take";
-            refused(400, "bad-user", "The user or role cannot be so", detail, hint)
+            let hint = "see docs/security.md for users and roles";
+            refused(400, "bad-user", "Invalid user or role", detail, hint)
         }
-        EditError::NotFound(..) => {
-            refused(404, "no-such-name", "The name is not known", detail, hint)
-        }
+        EditError::NotFound(..) => refused(404, "no-such-name", "Unknown name", detail, hint),
         EditError::InUse(_) => refused(409, "name-in-use", "The name is in use", detail, hint),
         EditError::Request(error) => request_error(error, RequestKind::Write, &app.node.status()),
     }
@@ -167,7 +165,7 @@ fn grant(asked: &RoleRequest) -> Result<Grant, EditError> {
         commands: asked.commands.iter().map(|it| command_rule(it)).collect::<Result<_, _>>()?,
     };
     if asked.admin && grant != (Grant { is_admin: true, ..Grant::default() }) {
-        let why = "an administrator may do everything: no prefix or rule would limit it";
+        let why = "an administrator has full access: prefixes and rules do not apply";
         return Err(EditError::Invalid(why.to_owned()));
     }
     // Rules that start with a removal remove from all commands.

@@ -41,8 +41,7 @@ pub(in crate::http) fn publish<'a>(
         let query = Query::parse(&head.uri, &[Name::Channel, Name::Timeout])?;
         let deadline = Instant::now() + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         let refuse = |detail| bad_parameter(detail, "POST /v1/publish?channel=news");
-        let channel =
-            query.get(Name::Channel).ok_or_else(|| refuse("no channel is named".into()))?;
+        let channel = query.get(Name::Channel).ok_or_else(|| refuse("no channel given".into()))?;
         body::check_length(&head.headers, limits::VALUE_BYTES_MAX)?;
         app.node.cluster().ok_or_else(no_cluster)?;
         let message = body::read(body, limits::VALUE_BYTES_MAX, deadline).await?;
@@ -95,7 +94,7 @@ impl Subscription {
         let refuse =
             |detail| bad_parameter(detail, "GET /v1/subscribe?channel=news&pattern=chat.*");
         if query.get(Name::Channels).or(query.get(Name::Patterns)).is_none() {
-            return Err(refuse("neither a channel nor a pattern is named".to_owned()));
+            return Err(refuse("no channel or pattern given".to_owned()));
         }
         node.cluster().ok_or_else(no_cluster)?;
         for channel in query.all(Name::Channels) {
@@ -117,13 +116,8 @@ impl Subscription {
                     refuse(error.to_string())
                 }
                 TooMany::All => {
-                    let hint = "subscribe at another node";
-                    unavailable(
-                        "overloaded",
-                        "The node has too much to do",
-                        error.to_string(),
-                        hint,
-                    )
+                    let hint = "subscribe on another node";
+                    unavailable("overloaded", "The node is overloaded", error.to_string(), hint)
                 }
             })?;
             names().for_each(|name| subscriber.subscribe(interest, name));

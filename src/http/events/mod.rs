@@ -89,9 +89,9 @@ impl Framing {
 impl EventStream {
     fn admit(headers: &HeaderMap, draining: &Draining) -> Result<Self, Box<Problem>> {
         let _permit = STREAMS.try_acquire().map_err(|_none_left| {
-            let detail = format!("{} event streams are open already", limits::EVENT_STREAMS_MAX);
-            let hint = "close one, or open this one at another node";
-            unavailable("overloaded", "The node has too much to do", detail, hint)
+            let detail = format!("{} event streams are already open", limits::EVENT_STREAMS_MAX);
+            let hint = "close one, or use another node";
+            unavailable("overloaded", "The node is overloaded", detail, hint)
         })?;
         Ok(Self { framing: Framing::accepted(headers), draining: draining.clone(), _permit })
     }

@@ -41,7 +41,7 @@ pub(super) struct Versions {
 
 /// Returns what must hold for a key that is stored.
 pub(super) fn of_put(headers: &HeaderMap) -> Result<Condition, Box<Problem>> {
-    let only = "a write takes If-None-Match only as *: if there is no such key";
+    let only = "a write accepts only If-None-Match: *, meaning that the key must not exist";
     let both = "If-Match and If-None-Match contradict each other";
     match (tag(headers, &IF_MATCH)?, tag(headers, &IF_NONE_MATCH)?) {
         (None, None) => Ok(Condition::Always),
@@ -57,8 +57,8 @@ pub(super) fn of_put(headers: &HeaderMap) -> Result<Condition, Box<Problem>> {
 /// Returns what must hold for a key that is removed.
 pub(super) fn of_delete(headers: &HeaderMap) -> Result<Condition, Box<Problem>> {
     if headers.contains_key(IF_NONE_MATCH) {
-        let detail = "If-None-Match is a condition of GET and PUT, not of DELETE";
-        return Err(refuse(detail, "leave it out, or send an ETag in If-Match"));
+        let detail = "If-None-Match applies to GET and PUT, not DELETE";
+        return Err(refuse(detail, "omit it, or send an ETag in If-Match"));
     }
     Ok(tag(headers, &IF_MATCH)?.map_or(Condition::Always, Tag::present))
 }
@@ -89,7 +89,7 @@ fn tags(
         if !push_tags(value.as_bytes(), weak_count, &mut found) {
             let value = value.as_bytes().escape_ascii();
             let detail = format!("{name}: {value} is neither * nor a list of ETags");
-            return Err(refuse(&detail, "send ETags as they came, with their quotes"));
+            return Err(refuse(&detail, "send ETags unchanged, with their quotes"));
         }
     }
     Ok(Some(Tags::Of(found)))
@@ -123,12 +123,11 @@ fn tag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tag>, Box<Proble
     let Some(value) = values.next() else { return Ok(None) };
     match (parse(value), values.next()) {
         (Some(tag), None) => Ok(Some(tag)),
-        (Some(_), Some(_)) => Err(refuse(&format!("{name} is there twice"), "send it once")),
+        (Some(_), Some(_)) => Err(refuse(&format!("{name} is given twice"), "send it once")),
         (None, _) => {
             let value = value.as_bytes().escape_ascii();
-            let detail =
-                format!("{name}: {value} is neither * nor one ETag of ours, such as \"7\"");
-            Err(refuse(&detail, "send the ETag of an earlier answer as it was, with its quotes"))
+            let detail = format!("{name}: {value} is neither * nor a single ETag, such as \"7\"");
+            Err(refuse(&detail, "send the ETag of an earlier response unchanged, with its quotes"))
         }
     }
 }
@@ -171,5 +170,5 @@ impl Tags {
 }
 
 fn refuse(detail: &str, hint: &str) -> Box<Problem> {
-    refused(400, "bad-condition", "The condition cannot be used", detail, hint)
+    refused(400, "bad-condition", "Invalid condition", detail, hint)
 }

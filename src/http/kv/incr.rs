@@ -72,17 +72,17 @@ pub(in crate::http) fn increment(key: Key, asked: &IncrRequest) -> Result<Increm
     if let (Some(min), Some(max)) = (min, max)
         && max < min
     {
-        let detail = format!("no number is at least {min} and at most {max}");
-        return Err(refused(400, "bad-bounds", "No sum is allowed", detail, "swap min and max"));
+        let detail = format!("min {min} is greater than max {max}");
+        return Err(refused(400, "bad-bounds", "Invalid range", detail, "swap min and max"));
     }
     let life = match (ttl.as_deref().map(request::ttl).transpose()?, renew_ttl) {
         (None, false) => TtlPolicy::Kept,
         (Some(ttl), false) => TtlPolicy::OfCreated(ttl),
         (Some(ttl), true) => TtlPolicy::Renewed(ttl),
         (None, true) => {
-            let detail = "renew_ttl says that ttl counts anew, but there is no ttl";
+            let detail = "renew_ttl requires ttl";
             let hint = "{\"ttl\": \"60s\", \"renew_ttl\": true}";
-            let title = "The time to live cannot be used";
+            let title = "Invalid TTL";
             return Err(refused(400, "bad-ttl", title, detail, hint));
         }
     };

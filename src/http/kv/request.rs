@@ -122,9 +122,8 @@ fn wait(text: &str, consistency: Consistency) -> Result<Duration, Box<Problem>> 
 }
 
 fn bad_wait(detail: String) -> Box<Problem> {
-    let hint = "wait=30s waits until the key is there; with the ETag that you have in If-None-Match, \
-                until it has another";
-    refused(400, "bad-wait", "The wait cannot be used", detail, hint)
+    let hint = "wait=30s waits until the key exists, or with If-None-Match until its ETag changes";
+    refused(400, "bad-wait", "Invalid wait", detail, hint)
 }
 
 /// Parses the `on_miss` parameters. `None`: not requested.
@@ -140,23 +139,20 @@ fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<Times>, B
     match query.get(Name::OnMiss) {
         None if lease.or(revalidate).or(error).is_none() => return Ok(None),
         None => {
-            let alone =
-                "lease, stale_while_revalidate and stale_if_error go with on_miss=lease alone";
+            let alone = "lease, stale_while_revalidate and stale_if_error require on_miss=lease";
             return Err(bad_lease(alone.to_owned()));
         }
         Some("lease") if consistency == Consistency::Linearizable => {}
         Some("lease") => {
-            return Err(bad_lease(
-                "only a linearizable read knows that a key is missing".to_owned(),
-            ));
+            return Err(bad_lease("on_miss=lease requires a linearizable read".to_owned()));
         }
         Some(other) => {
-            return Err(bad_lease(format!("there is no on_miss={other:?}; there is lease")));
+            return Err(bad_lease(format!("on_miss={other:?} is unknown; use lease")));
         }
     }
     let lease = lease.unwrap_or(FETCH_DEFAULT);
     if lease.is_zero() || u128::from(limits::LEASE_MS_MAX) < lease.as_millis() {
-        return Err(bad_lease("a lease lasts between 1ms and 1h".to_owned()));
+        return Err(bad_lease("a lease must be between 1ms and 1h".to_owned()));
     }
     let (stale_while_revalidate, stale_if_error) =
         (revalidate.unwrap_or_default(), error.unwrap_or_default());
@@ -165,8 +161,8 @@ fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<Times>, B
 
 fn bad_lease(detail: String) -> Box<Problem> {
     let hint =
-        "on_miss=lease lets one who misses a key fetch it, for lease=10s; others wait for that";
-    refused(400, "bad-lease", "The lease cannot be had", detail, hint)
+        "with on_miss=lease, one client fetches a missing key within lease=10s while others wait";
+    refused(400, "bad-lease", "Invalid lease", detail, hint)
 }
 
 /// Parses a put and checks its declared length. The body is not read yet.
@@ -186,9 +182,9 @@ pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Prob
 /// Rejects a partial value, which would be stored as the whole (RFC 9110, section 14.5).
 fn check_whole(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let Some(range) = headers.get(CONTENT_RANGE) else { return Ok(()) };
-    let detail = format!("Content-Range: {range:?} says that the body is a part of the value");
+    let detail = format!("Content-Range: {range:?} marks the body as a partial value");
     let hint = "send the whole value, without Content-Range";
-    Err(refused(400, "part-of-a-value", "A value is stored as a whole", detail, hint))
+    Err(refused(400, "part-of-a-value", "Partial writes are not supported", detail, hint))
 }
 
 /// Reads a request to remove.
@@ -228,56 +224,51 @@ pub(in crate::http) fn consistency(query: &Query<'_>) -> Result<Consistency, Box
             return Ok(Consistency::Stale { max_staleness, min_applied });
         }
         Some(other) => {
-            let detail = format!(
-                "there is no consistency {other:?}; there are linearizable, lease and stale"
-            );
-            let hint = "use consistency=linearizable, or leave it out";
-            let title = "This consistency cannot be given";
+            let detail = format!("unknown consistency {other:?}; use linearizable, lease or stale");
+            let hint = "use consistency=linearizable, or omit it";
+            let title = "Invalid consistency";
             return Err(refused(400, "bad-consistency", title, detail, hint));
         }
     };
     match (max_staleness, min_revision) {
         (None, None) => Ok(consistency),
-        (Some(_), _) => Err(bad_staleness(
-            "max_staleness bounds stale reads alone; these answers are never stale".to_owned(),
-        )),
-        (None, Some(_)) => Err(bad_min_revision(
-            "min_revision bounds stale reads alone; these answers miss nothing".to_owned(),
-        )),
+        (Some(_), _) => Err(bad_staleness("max_staleness applies only to stale reads".to_owned())),
+        (None, Some(_)) => {
+            Err(bad_min_revision("min_revision applies only to stale reads".to_owned()))
+        }
     }
 }
 
 /// Reads how many mutations an answer must reflect.
 fn min_revision(text: &str) -> Result<Revision, Box<Problem>> {
     let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-    let bad = || bad_min_revision(format!("min_revision={text} is no whole number"));
+    let bad = || bad_min_revision(format!("min_revision={text} is not a whole number"));
     number.map(Revision).ok_or_else(bad)
 }
 
 fn bad_min_revision(detail: String) -> Box<Problem> {
-    let hint = "consistency=stale&min_revision=41, with the Steadfast-Applied of an earlier answer about \
-                a key of the same shard";
-    refused(400, "bad-min-revision", "This revision cannot be asked for", detail, hint)
+    let hint = "consistency=stale&min_revision=41, with Steadfast-Applied from an earlier response \
+                for the same shard";
+    refused(400, "bad-min-revision", "Invalid min_revision", detail, hint)
 }
 
 /// Reads how old a stale answer may be.
 fn staleness(text: &str) -> Result<Duration, Box<Problem>> {
     match duration::parse_ms(text).map_err(|error| bad_staleness(error.to_string()))? {
-        0 => Err(bad_staleness("no stale answer is less than 1 ms old".to_owned())),
+        0 => Err(bad_staleness("max_staleness must be at least 1ms".to_owned())),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
 
 fn bad_staleness(detail: String) -> Box<Problem> {
-    let hint = "consistency=stale&max_staleness=500ms; for the latest value leave both out";
-    refused(400, "bad-max-staleness", "This staleness cannot be asked for", detail, hint)
+    let hint = "consistency=stale&max_staleness=500ms; omit both for the latest value";
+    refused(400, "bad-max-staleness", "Invalid max_staleness", detail, hint)
 }
 
 /// Reads how long a key lives.
 pub(in crate::http) fn ttl(text: &str) -> Result<TtlMs, Box<Problem>> {
-    let refuse = |detail: String| {
-        refused(400, "bad-ttl", "The time to live cannot be used", detail, "ttl=500ms or ttl=60s")
-    };
+    let refuse =
+        |detail: String| refused(400, "bad-ttl", "Invalid TTL", detail, "ttl=500ms or ttl=60s");
     match duration::parse_ms(text).map_err(|error| refuse(error.to_string()))? {
         ms @ 1..=limits::TTL_MS_MAX => Ok(TtlMs(ms)),
         _ => Err(refuse(format!("ttl={text} is not between 1ms and a hundred years"))),
@@ -294,10 +285,9 @@ pub(in crate::http) fn route(headers: &HeaderMap) -> Result<Route, Box<Problem>>
         b"local" if values.next().is_none() => Ok(Route::Local),
         other => {
             let other = other.escape_ascii();
-            let detail =
-                format!("Steadfast-Route: {other} is none of the routes, or not the only one");
-            let hint = "use one of proxy, redirect and local, or leave it out, which means proxy";
-            Err(refused(400, "bad-route", "This route cannot be taken", detail, hint))
+            let detail = format!("Steadfast-Route: {other} is unknown or repeated");
+            let hint = "use proxy (the default), redirect or local";
+            Err(refused(400, "bad-route", "Invalid route", detail, hint))
         }
     }
 }
@@ -314,8 +304,8 @@ pub(super) fn target_key(uri: &Uri, route: &str, query: &Query<'_>) -> Result<Ke
         None => from_query(route, query)?,
     };
     Key::try_from(bytes).map_err(|error| {
-        let hint = format!("name a key of that length: {route}/KEY");
-        refused(400, "bad-key", "The key cannot be used", error.to_string(), hint)
+        let hint = format!("send a key within the length limit: {route}/KEY");
+        refused(400, "bad-key", "Invalid key", error.to_string(), hint)
     })
 }
 
@@ -332,8 +322,8 @@ fn from_query(route: &str, query: &Query<'_>) -> Result<Bytes, Box<Problem>> {
         let hint = format!("send {route}/KEY, or {route}?key64= and the base64url of the key");
         refused(400, "bad-key64", "The key cannot be read", detail, hint)
     };
-    let Some(text) = query.get(Name::Key64) else { return Err(refuse("no key is named")) };
-    from_key64(text.as_bytes()).map(Bytes::from).ok_or_else(|| refuse("key64 is no base64url"))
+    let Some(text) = query.get(Name::Key64) else { return Err(refuse("no key given")) };
+    from_key64(text.as_bytes()).map(Bytes::from).ok_or_else(|| refuse("key64 is not base64url"))
 }
 
 /// The error for a key that proxies and browsers would rewrite, with the target to use instead.

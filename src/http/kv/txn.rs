@@ -58,7 +58,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Command, Box<Problem>> {
     let items = asked.conditions.len() + asked.then.len() + asked.otherwise.len();
     if !(1..=limits::TRANSACTION_ITEMS_MAX).contains(&items) {
         let max = limits::TRANSACTION_ITEMS_MAX;
-        let detail = format!("it has {items} conditions and operations; there are 1 to {max}");
+        let detail = format!("it has {items} conditions and operations; 1 to {max} are allowed");
         return Err(refused(
             422,
             "too-many-items",
@@ -80,8 +80,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Command, Box<Problem>> {
     let bytes = codec::command_bytes(&command);
     if limits::TRANSACTION_BYTES_MAX < bytes {
         let max = limits::TRANSACTION_BYTES_MAX;
-        let detail = format!("it has {bytes} bytes of keys and values; at most {max} fit");
-        let hint = "split it, or put larger values beforehand";
+        let detail = format!("it has {bytes} bytes of keys and values; the limit is {max}");
+        let hint = "split it, or write large values separately";
         return Err(refused(413, "too-large", "The transaction is too large", detail, hint));
     }
     Ok(command)
@@ -123,7 +123,8 @@ fn step(typed: ParsedOp, list: &str, at: usize) -> Result<Step, Box<Problem>> {
     if condition == Condition::Always {
         return Ok(step);
     }
-    let detail = format!("{list}[{at}]: an operation of a transaction has no condition of its own");
+    let detail =
+        format!("{list}[{at}]: an operation in a transaction cannot have its own condition");
     Err(bad_condition(detail, "put it into the transaction's \"if\""))
 }
 
@@ -147,9 +148,9 @@ fn check_slots(transaction: &Transaction) -> Result<(), Box<Problem>> {
     let named = named.collect::<Vec<_>>().join("; ");
     let more = if NAMED_MAX < slots.len() { "; ..." } else { "" };
     let detail = format!("its keys are in {} slots ({named}{more})", slots.len());
-    let hint = "give all keys one hash tag, as in {cart7}items and {cart7}total: the text between \
-                the first braces alone decides the slot";
-    Err(refused(422, code::CROSS_SLOT, "A transaction has the keys of one slot", detail, hint))
+    let hint = "give all keys the same hash tag, as in {cart7}items and {cart7}total: only the \
+                text in the first braces decides the slot";
+    Err(refused(422, code::CROSS_SLOT, "A transaction's keys must be in one slot", detail, hint))
 }
 
 /// Returns the result of a transaction, fit for JSON.

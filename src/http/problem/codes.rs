@@ -104,7 +104,7 @@ pub(in crate::http) const CODES: &[Code] = &[
     code(
         "bad-max-staleness",
         &[400],
-        "the bound is malformed, or the read is not stale",
+        "`max_staleness` is malformed, or the read is not stale",
         "`consistency=stale&max_staleness=500ms`",
     ),
     code(
@@ -494,7 +494,7 @@ pub(in crate::http) const CODES: &[Code] = &[
         &[503],
         "the replica is older than `max_staleness`, of unknown age, or behind the requested \
          revision",
-        "relax the bound, or read from a node that can reach the leader",
+        "raise `max_staleness`, or read from a node that can reach the leader",
     ),
     code(
         "transfer-unfinished",

@@ -115,9 +115,8 @@ pub(super) fn forbidden(detail: String) -> Box<Problem> {
 
 /// Reports that a key that is read holds something else than a plain value.
 pub(super) fn no_value() -> Box<Problem> {
-    let hint =
-        "`steadfast do TYPE KEY`, or POST /v1/command with [\"TYPE\", KEY], says what it holds";
-    refused(409, code::WRONG_TYPE, "The key holds no plain value", "it holds a collection", hint)
+    let hint = "`steadfast do TYPE KEY`, or POST /v1/command with [\"TYPE\", KEY], shows its type";
+    refused(409, code::WRONG_TYPE, "The key does not hold a string", "it holds a collection", hint)
 }
 
 /// Says the same, and how to read what is there.
@@ -169,12 +168,12 @@ pub(super) fn unfinished(code: &str, title: &str, detail: String, hint: &str) ->
 pub(super) fn internal(mutates: bool) -> Box<Problem> {
     Box::new(Problem {
         code: "internal".to_owned(),
-        title: "The node met an error of its own".to_owned(),
+        title: "Internal error".to_owned(),
         status: 500,
-        detail: "handling the request failed half way; the node's log has the reason".to_owned(),
+        detail: "the request failed partway; see the node's log".to_owned(),
         outcome: if mutates { Outcome::Unknown } else { Outcome::NotApplied },
         retry: Retry::Never,
-        hint: Some("please report it, with what the node wrote to standard error".to_owned()),
+        hint: Some("please report it, with the node's standard error output".to_owned()),
         leader: None,
         expires_in_ms: None,
     })
@@ -224,12 +223,12 @@ pub(super) fn not_leader(elsewhere: &Elsewhere) -> Box<Problem> {
     let hint = if *leads {
         format!("send it to the leader at {http}, or without Steadfast-Route")
     } else {
-        format!("{node} at {http} has a replica and knows the leader; or leave Steadfast-Route out")
+        format!("{node} at {http} has a replica and knows the leader; or omit Steadfast-Route")
     };
     let leader = leads.then(|| Leader { id: node.0, http: Some(http.clone()) });
     Box::new(Problem {
         leader,
-        ..*refused(421, "not-led-here", "Another node leads", elsewhere.to_string(), hint)
+        ..*refused(421, "not-led-here", "Another node is the leader", elsewhere.to_string(), hint)
     })
 }
 
@@ -238,28 +237,27 @@ pub(super) fn init_error(error: &InitError) -> Box<Problem> {
     let detail = error.to_string();
     match error {
         InitError::BadRequest(_) => {
-            let hint = "list the peer addresses of all nodes, this one's among them";
-            refused(400, "bad-init", "These nodes cannot be a cluster", detail, hint)
+            let hint = "list the peer addresses of all nodes, including this one";
+            refused(400, "bad-init", "Invalid node list", detail, hint)
         }
         InitError::Conflict(_) => {
-            let hint = "see `steadfast cluster status`; a node that belongs to a cluster joins no \
-                        other. Was an earlier list wrong? docs/operate.md says how to go on";
-            refused(409, "init-conflict", "A node belongs to a cluster already", detail, hint)
+            let hint = "see `steadfast cluster status`; a node can belong to only one cluster. If \
+                        an earlier list was wrong, see docs/operate.md";
+            refused(409, "init-conflict", "A node already belongs to a cluster", detail, hint)
         }
         InitError::NotBegun(_) => unavailable(
             "init-not-begun",
-            "The cluster is not founded",
+            "The cluster was not bootstrapped",
             detail,
-            "see that all listed nodes run, and that the list has their --advertise-peer, then send the \
-             request again",
+            "check that all nodes are running and listed by their --advertise-peer, then retry",
         ),
         // Bootstrap is idempotent: a retry resumes where it stopped.
         InitError::Unavailable(_) => unfinished(
             "init-unfinished",
-            "The cluster is not founded yet",
+            "The bootstrap is incomplete",
             detail,
-            "see that all nodes run and reach each other, then send the same request again: it goes on \
-             where this one stopped. Is the list wrong? docs/operate.md says how to go on",
+            "check that all nodes are running and can reach each other, then repeat the request to \
+             resume. If the list is wrong, see docs/operate.md",
         ),
     }
 }
@@ -267,14 +265,17 @@ pub(super) fn init_error(error: &InitError) -> Box<Problem> {
 const FORBIDDEN: Kind = Kind {
     status: 403,
     code: "forbidden",
-    title: "This user may not do that",
-    hint: "an administrator sees its rights by `steadfast user list` and `steadfast role list`",
+    title: "Permission denied",
+    hint: "an administrator can check its permissions with `steadfast user list` and `steadfast \
+           role list`",
 };
 
 /// The hint for a full memory limit.
-const MEMORY_FULL_HINT: &str = "delete keys, raise memory_max and restart, or have keys evicted: `steadfast cluster eviction s3-fifo`. Reads go on, and changes that do not grow the data";
+const MEMORY_FULL_HINT: &str = "delete keys, raise memory_max and restart, or enable eviction: \
+     `steadfast cluster eviction s3-fifo`. Reads, and writes that do not grow the data, still work";
 /// The hint for a key that would grow too large.
-const KEY_FULL_HINT: &str = "spread it over several keys, or take items away; where keys are evicted, one gets a quarter of memory_max at most. All else goes on";
+const KEY_FULL_HINT: &str = "split it over several keys, or remove items; with eviction on, one \
+     key is limited to a quarter of memory_max";
 
 /// Maps a request that was not applied to its error.
 fn of_refusal(refusal: &Refusal) -> Kind {
@@ -283,14 +284,14 @@ fn of_refusal(refusal: &Refusal) -> Kind {
         Refusal::NoCluster => kind(
             503,
             code::NO_CLUSTER,
-            "Nothing is served here yet",
-            "found one with `steadfast cluster init --node PEER_HOST:PORT ...`",
+            "The node is not in a cluster yet",
+            "bootstrap one with `steadfast cluster init --node PEER_HOST:PORT ...`",
         ),
         Refusal::Founding { .. } => kind(
             503,
             "founding",
-            "The cluster is still being founded",
-            "wait a moment; if it lasts, repeat `steadfast cluster init`",
+            "The cluster is still bootstrapping",
+            "wait a moment; if it persists, repeat `steadfast cluster init`",
         ),
         Refusal::NoLeader { .. } => kind(
             503,
@@ -301,14 +302,14 @@ fn of_refusal(refusal: &Refusal) -> Kind {
         Refusal::TooStale { .. } => kind(
             503,
             "too-stale",
-            "The state here is too old, or of unknown age",
-            "retry, allow a higher max_staleness, or read from a node that reaches the leader",
+            "The replica is too stale, or of unknown age",
+            "retry, raise max_staleness, or read from a node that can reach the leader",
         ),
         Refusal::Behind { .. } => kind(
             503,
             "too-stale",
-            "The state here has not come that far",
-            "retry, ask for more time with timeout, or read from a node that reaches the leader",
+            "The replica is behind the requested revision",
+            "retry, raise the timeout, or read from a node that can reach the leader",
         ),
         Refusal::Forbidden { .. } => FORBIDDEN,
         Refusal::OverLimit(violation) => of_limit(violation.limit),
@@ -319,31 +320,31 @@ fn of_refusal(refusal: &Refusal) -> Kind {
             "upgrade it; `steadfast node list` shows the version of each",
         ),
         Refusal::Overloaded { .. } => {
-            kind(503, "overloaded", "The node has too much to do", "send less, or wait and retry")
+            kind(503, "overloaded", "The node is overloaded", "send less, or wait and retry")
         }
         Refusal::LogFull { .. } => kind(
             503,
             "log-full",
-            "The log is full until a snapshot is published",
-            "wait and retry; if it lasts, a node is down or its disk is slow",
+            "The log is full until a snapshot completes",
+            "wait and retry; if it persists, a node is down or its disk is slow",
         ),
         Refusal::DiskFull { .. } => {
-            kind(507, "disk-full", "A disk is full", "make room on the node's disk; reads go on")
+            kind(507, "disk-full", "A disk is full", "free disk space; reads still work")
         }
         Refusal::MemoryFull { .. } => {
-            kind(507, "memory-full", "The memory for data is full", MEMORY_FULL_HINT)
+            kind(507, "memory-full", "The data has reached its memory limit", MEMORY_FULL_HINT)
         }
         Refusal::KeyFull { .. } => {
-            kind(507, "key-full", "One key would have too much of the memory", KEY_FULL_HINT)
+            kind(507, "key-full", "The key would use too much memory", KEY_FULL_HINT)
         }
         Refusal::Stopping { .. } => {
-            kind(503, "stopping", "The node is stopping", "retry at another node")
+            kind(503, "stopping", "The node is stopping", "retry on another node")
         }
         Refusal::Halted { .. } => kind(
             503,
             "halted",
             "The shard has halted on a node",
-            "retry at another node; if it lasts, that node's standard error says what to do",
+            "retry on another node; if it persists, see that node's standard error",
         ),
     }
 }
@@ -371,7 +372,7 @@ fn of_unknown(outcome: &UnknownOutcome) -> Kind {
     let unknown = Kind {
         status: 504,
         code: code::OUTCOME_UNKNOWN,
-        title: "Nobody knows whether the write took effect",
+        title: "The write may or may not have taken effect",
         hint: "read the key back before you write again: a blind retry could undo a later write",
     };
     match outcome {

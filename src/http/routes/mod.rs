@@ -111,9 +111,9 @@ pub(super) fn refusal(method: &Method, uri: &Uri) -> Response {
         let detail = format!("there is nothing at {path}");
         let hint = "keys are at /v1/kv/KEY; see also /v1/cluster, /v1/operations, /v1/routing, \
              /v1/limits, /v1/version, /openapi.json, /livez, /readyz, /metrics";
-        return response(&refused(404, "no-such-route", "There is nothing here", detail, hint));
+        return response(&refused(404, "no-such-route", "Unknown path", detail, hint));
     }
-    let detail = format!("{method} cannot be done to {path}");
+    let detail = format!("{method} is not allowed on {path}");
     let hint = does.join("; ");
     let mut response = response(&refused(405, "method-not-allowed", "Wrong method", detail, &hint));
     response.headers_mut().insert(ALLOW, allowed(path));

@@ -386,7 +386,8 @@ fn all_errors_convert_and_give_advice() {
         }
         Ok(())
     }
-    for (how, words) in [(0, "next   --endpoint"), (1, "/nowhere"), (2, "\"soon\" is no duration")]
+    for (how, words) in
+        [(0, "next   --endpoint"), (1, "/nowhere"), (2, "\"soon\" is not a duration")]
     {
         let error: Box<dyn std::error::Error + Send + Sync> = fails(how).expect_err(words).into();
         assert!(format!("{error:?}").contains(words), "{error:?}");

@@ -224,8 +224,8 @@ impl Report {
         let counts = format!("{well}/{nodes} nodes, {led}/{shards} shards led");
         let is_single = self.shards.iter().all(|shard| shard.voters.len() == 1);
         let lose = match self.can_lose {
-            0 if is_single => "can lose no node: there is one copy of everything".to_owned(),
-            0 => "can lose no more node".to_owned(),
+            0 if is_single => "can lose no node: the data has only one copy".to_owned(),
+            0 => "can lose no more nodes".to_owned(),
             1 => "can lose 1 more node".to_owned(),
             many => format!("can lose {many} more nodes"),
         };
@@ -236,15 +236,15 @@ impl Report {
                 format!("unavailable: {counts}; a shard without a leader serves no keys")
             }
             Verdict::NotFounded => {
-                "not founded: the nodes that answered belong to no cluster yet; \
-                                    run `steadfast cluster init --node PEER_HOST:PORT ...`"
+                "not bootstrapped: the nodes that responded belong to no cluster yet; run \
+                                    `steadfast cluster init --node PEER_HOST:PORT ...`"
                     .to_owned()
             }
-            Verdict::Mixed => "mixed: the endpoints belong to different clusters; name those of \
-                               one with --endpoint"
+            Verdict::Mixed => "mixed: the endpoints belong to different clusters; choose one \
+                               cluster with --endpoint"
                 .to_owned(),
             Verdict::Unreachable => {
-                "unreachable: no endpoint answered; name one with --endpoint http://HOST:PORT"
+                "unreachable: no endpoint responded; set one with --endpoint http://HOST:PORT"
                     .to_owned()
             }
         }
@@ -333,10 +333,10 @@ fn state(own: Option<&ClusterView>, up: bool, heard_ms_ago: Option<u64>) -> Stri
             None => "up".to_owned(),
         },
         (None, Some(ms)) if up => {
-            format!("up, as its peers heard {ms} ms ago; not reached from here")
+            format!("up, seen by peers {ms} ms ago; unreachable from here")
         }
-        (None, Some(ms)) => format!("down: last heard of {} s ago", ms / 1_000),
-        (None, None) => "down: never heard of".to_owned(),
+        (None, Some(ms)) => format!("down: last seen {} s ago", ms / 1_000),
+        (None, None) => "down: never seen".to_owned(),
     }
 }
 

@@ -82,7 +82,7 @@ fn the_leader_alone_can_vouch_for_the_others() {
     let views = vec![Ok(view(1, Role::Leader, &[2, 3])), Err("refused"), Err("refused")];
     let report = report(views);
     assert_eq!(report.silent.len(), 2);
-    let state = "up, as its peers heard 700 ms ago; not reached from here";
+    let state = "up, seen by peers 700 ms ago; unreachable from here";
     assert_eq!(report.nodes[1].state, state);
     let headline = "healthy: 3/3 nodes, 1/1 shards led, can lose 1 more node";
     check(&report, Verdict::Healthy, headline);
@@ -142,9 +142,9 @@ fn a_dead_follower_degrades_the_cluster() {
         Err("connection refused"),
     ];
     let report = report(views);
-    let headline = "degraded: 2/3 nodes, 1/1 shards led, can lose no more node";
+    let headline = "degraded: 2/3 nodes, 1/1 shards led, can lose no more nodes";
     check(&report, Verdict::Degraded, headline);
-    assert_eq!(report.nodes[2].state, "down: last heard of 60 s ago");
+    assert_eq!(report.nodes[2].state, "down: last seen 60 s ago");
     assert_eq!(report.shards[0].voters_up, [1, 2]);
 }
 
@@ -173,7 +173,7 @@ fn node_that_has_not_joined_does_not_count_as_down() {
         view.nodes[2].state = NodeState::Joining;
         view.shards[0].voters = vec![1, 2];
     }
-    let headline = "healthy: 2/2 nodes, 1/1 shards led, can lose no more node";
+    let headline = "healthy: 2/2 nodes, 1/1 shards led, can lose no more nodes";
     check(&report(views.map(Ok).into()), Verdict::Healthy, headline);
 }
 
@@ -247,7 +247,7 @@ fn status_shows_a_nodes_own_report() {
     let mut halted = view(2, Role::Halted, &[1, 3]);
     halted.stopping = true;
     let report = report(vec![Ok(view(1, Role::Leader, &[2, 3])), Ok(halted), Ok(late)]);
-    let headline = "degraded: 1/3 nodes, 1/1 shards led, 1 replica halted, can lose no more node";
+    let headline = "degraded: 1/3 nodes, 1/1 shards led, 1 replica halted, can lose no more nodes";
     check(&report, Verdict::Degraded, headline);
     assert_eq!(report.nodes[1].state, "stopping");
     assert_eq!(report.nodes[2].state, "not ready: catching up");

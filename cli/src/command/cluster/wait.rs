@@ -65,15 +65,15 @@ impl Wait {
 fn nothing_seen(client: &Client) -> Report {
     let silent = |endpoint: &String| EndpointReport {
         endpoint: endpoint.clone(),
-        view: Err("no answer in time".to_owned()),
+        view: Err("no response in time".to_owned()),
     };
     Report::of(client.endpoints().iter().map(silent).collect())
 }
 
 fn patience(text: &str) -> Result<Duration, String> {
     match duration::parse_ms(text).map_err(|error| error.to_string())? {
-        0 => Err("a wait is at least 1ms".to_owned()),
-        ms if WAIT_MS_MAX < ms => Err("a wait is at most 24h".to_owned()),
+        0 => Err("a wait must be at least 1ms".to_owned()),
+        ms if WAIT_MS_MAX < ms => Err("a wait must be at most 24h".to_owned()),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
@@ -106,7 +106,7 @@ impl Report {
         let mut missing: Vec<_> =
             unled.map(|shard| format!("shard s{} has no leader", shard.id)).collect();
         if self.shards.is_empty() {
-            missing.push("no node that answered has a replica of any shard".to_owned());
+            missing.push("no responding node has a replica of any shard".to_owned());
         }
         if goal == Goal::Healthy {
             let unwell = self.nodes.iter().filter(|node| !node.well);

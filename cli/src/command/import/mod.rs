@@ -158,7 +158,7 @@ impl Import {
         quiet: bool,
     ) -> Result<Output, CommandError> {
         if self.resume {
-            let what = format!("{name} cannot be resumed: it is not there twice");
+            let what = format!("{name} cannot be resumed: it can be read only once");
             let advice = "steadfast import FILE --resume".to_owned();
             return Err(CommandError::Usage { what, advice });
         }
@@ -183,14 +183,14 @@ impl Import {
                 line.clear();
             }
             if let Some(why) = source.cut().filter(|_| !self.partial) {
-                let advice = "get the file anew, or import from the server with --from; --partial imports what can \
-                              be read";
+                let advice = "get a new copy, or import from the server with --from; --partial \
+                              imports what can be read";
                 return Err(usage(&name, &why, advice));
             }
         } else if !self.partial && !has_end(&mut file, file_bytes).map_err(unreadable)? {
-            let advice =
-                "export again, with --resume if it was cut; --partial imports what is there";
-            return Err(usage(&name, "it has no end mark, so it may be cut", advice));
+            let advice = "export again, with --resume if it was interrupted; --partial imports \
+                 what is there";
+            return Err(usage(&name, "it has no end marker, so it may be truncated", advice));
         }
         bar.reset();
         bar.set_prefix("importing ");
@@ -216,7 +216,7 @@ impl Import {
             }
             let is_empty = part.is_empty() && first_line == 1 && source.left().is_empty();
             if is_empty && source.cut().is_none() {
-                return Err(usage(&source.name, "it has no keys", "name one that has some"));
+                return Err(usage(&source.name, "it has no keys", "use a source that has keys"));
             }
             if part.is_empty() {
                 break;
@@ -239,8 +239,8 @@ impl Import {
         if let Some(why) = source.cut().filter(|_| !self.partial) {
             return Err(CommandError::Cut {
                 what: format!("{}: {why}", source.name),
-                state: "what came is imported".to_owned(),
-                advice: "get it again as a whole, and import that".to_owned(),
+                state: "the keys read so far are imported".to_owned(),
+                advice: "get a complete copy, and import that".to_owned(),
             });
         }
         keeper.end();
@@ -253,9 +253,9 @@ impl Import {
             return error;
         }
         let CommandError::Usage { what, advice } = error else { return error };
-        let state = format!("all up to line {lines} is imported, and nothing after it");
+        let state = format!("everything up to line {lines} is imported, and nothing after it");
         let resumes =
-            if self.from.is_some() { "; then the same command with --resume" } else { "" };
+            if self.from.is_some() { "; then repeat the command with --resume" } else { "" };
         CommandError::Cut { what, state, advice: advice + resumes }
     }
 }
@@ -325,7 +325,7 @@ fn unreadable(path: &Path, error: &io::Error) -> CommandError {
     // What was typed may hold a password.
     if path.to_str().is_some_and(|path| path.starts_with("redis") && path.contains("://")) {
         return CommandError::Usage {
-            what: "that is the address of a server, not a file".to_owned(),
+            what: "that is a server address, not a file".to_owned(),
             advice: "steadfast import --from redis://HOST:PORT".to_owned(),
         };
     }

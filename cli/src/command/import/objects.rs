@@ -120,7 +120,7 @@ impl<R: BufRead> Objects<R> {
                     None => {}
                 }
             } else if self.ended {
-                let cut = "its list has no end, so it is cut";
+                let cut = "its array is not closed, so it is truncated";
                 let fix = "get the whole file again";
                 let is_cut = self.list == List::Open;
                 return if is_cut { Err(ParseError::new(line, cut, fix)) } else { Ok(None) };
@@ -160,7 +160,7 @@ impl<R: BufRead> Objects<R> {
         if LINE_BYTES_MAX < held as u64 {
             return Err(ParseError::new(
                 self.line,
-                "it is longer than any key and value",
+                "it is too long for any key and value",
                 "split it",
             ));
         }
@@ -198,10 +198,10 @@ fn misread(line: u64, error: &serde_json::Error, text: &[u8]) -> ParseError {
         return ParseError::not_utf8(line);
     }
     let fix = if why.starts_with("unknown field") {
-        "`jq -c '{key, value}' FILE | steadfast import -` leaves other fields out; where the names are \
-         the keys, `jq -c 'to_entries[]'` makes objects of them"
+        "`jq -c '{key, value}' FILE | steadfast import -` drops other fields; if the field names \
+         are the keys, use `jq -c 'to_entries[]'`"
     } else if error.is_data() {
-        "`jq -c '.value |= tostring' FILE | steadfast import -` makes text of any value"
+        "`jq -c '.value |= tostring' FILE | steadfast import -` converts values to strings"
     } else {
         "an object is {\"key\": \"..\", \"value\": \"..\"}; correct the file and import it again"
     };

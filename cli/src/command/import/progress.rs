@@ -52,21 +52,18 @@ impl ProgressFile {
         let shown = path.display();
         match kept {
             None if resume => {
-                let why = "no import of it was interrupted here";
-                Err(usage(name, why, "the same command without --resume begins at the first key"))
+                let why = "it has no interrupted import to resume";
+                Err(usage(name, why, "omit --resume to start from the first key"))
             }
             None => Ok(self.now.clone()),
             Some(kept) if !resume => {
                 let why = format!("an import of it was interrupted after line {}", kept.lines);
-                let advice = format!("--resume goes on there; to begin anew remove {shown}");
+                let advice =
+                    format!("--resume continues from there; to start over, remove {shown}");
                 Err(usage(name, &why, &advice))
             }
             Some(kept) => match self.differs(&kept) {
-                Some(why) => Err(usage(
-                    name,
-                    why,
-                    &format!("to import it from its beginning remove {shown}"),
-                )),
+                Some(why) => Err(usage(name, why, &format!("to start over, remove {shown}"))),
                 None => Ok(kept),
             },
         }
@@ -76,13 +73,11 @@ impl ProgressFile {
     fn differs(&self, kept: &Progress) -> Option<&'static str> {
         let is_of = |(now, kept): (&Place, &Place)| now.is_of(kept);
         if kept.cluster != self.now.cluster {
-            Some("the import that was interrupted went to another cluster")
+            Some("the interrupted import went to another cluster")
         } else if kept.file_bytes != self.now.file_bytes {
-            Some("it is not as long as it was when its import was interrupted")
+            Some("its size has changed since the import was interrupted")
         } else if !self.now.place.as_ref().zip(kept.place.as_ref()).is_none_or(is_of) {
-            Some(
-                "it was started anew since its import was interrupted, and has its keys in another order",
-            )
+            Some("it has restarted since the import was interrupted, so its key order has changed")
         } else {
             None
         }
@@ -94,7 +89,7 @@ impl ProgressFile {
         let (lines, place) = source.place(lines);
         let kept = Progress { lines, place, ..self.now.clone() };
         write(path, &kept).map_err(|error| {
-            let advice = "make room for it, then --resume: it is what --resume goes by";
+            let advice = "free disk space, then use --resume, which needs this file";
             usage(&path.display().to_string(), &error.to_string(), advice)
         })
     }
@@ -104,8 +99,7 @@ impl ProgressFile {
         let Some(path) = self.path.as_ref().filter(|path| !path.exists()) else { return Ok(()) };
         let written = write(path, &self.now).and_then(|()| fs::remove_file(path));
         written.map_err(|error| {
-            let advice =
-                "change to a directory that can be written: it is kept there how far the import is";
+            let advice = "change to a writable directory: the import's progress is saved there";
             usage(&path.display().to_string(), &error.to_string(), advice)
         })
     }
@@ -148,11 +142,11 @@ mod tests {
         };
         assert_eq!(begin(of("a", 0, 10), false), Ok(0));
         let none = begin(of("a", 0, 10), true);
-        assert!(none.is_err_and(|why| why.contains("no import of it was interrupted")));
+        assert!(none.is_err_and(|why| why.contains("no interrupted import")));
         // As releases before this one wrote it.
         fs::write(&kept_path, r#"{"lines":7,"file_bytes":10,"cluster":"a"}"#).expect("a file");
         assert_eq!(begin(of("a", 0, 10), true), Ok(7));
-        assert!(begin(of("a", 0, 11), true).is_err_and(|why| why.contains("not as long")));
+        assert!(begin(of("a", 0, 11), true).is_err_and(|why| why.contains("size has changed")));
         assert!(begin(of("b", 0, 10), true).is_err_and(|why| why.contains("another cluster")));
         assert!(begin(of("a", 0, 10), false).is_err_and(|why| why.contains("after line 7")));
         fs::remove_dir_all(&folder).expect("it is ours");

@@ -84,8 +84,8 @@ impl ParseError {
 
     /// The error for an unknown text encoding.
     pub(super) fn not_utf8(line: u64) -> Self {
-        let fix = "save it as UTF-8, in spreadsheets \"CSV UTF-8\", or type `iconv -f WINDOWS-1252 -t UTF-8 \
-                   FILE | steadfast import -` with the code page that it has";
+        let fix = "save it as UTF-8 (\"CSV UTF-8\" in spreadsheets), or run `iconv -f WINDOWS-1252 \
+                   -t UTF-8 FILE | steadfast import -` with its code page";
         Self::new(line, "it is not in UTF-8", fix)
     }
 
@@ -161,15 +161,13 @@ impl Source {
         if let Form::Table(table) = &self.form
             && !table.has_names()
         {
-            return Some(
-                "does not name its columns: the first is read as keys, the second as values",
-            );
+            return Some("has no header: the first column is read as keys, the second as values");
         }
         if let Form::Server(server) = &self.form
             && server.is_of_many
         {
             return Some(
-                "is one of a cluster, and has a part of its keys: import from each master",
+                "is a cluster node and has only some of the keys: import from each master",
             );
         }
         None
@@ -298,9 +296,9 @@ impl Source {
         }
         match self.end {
             _ if !self.is_export() => None,
-            None => Some("it has no end mark, so it is cut".to_owned()),
+            None => Some("it has no end marker, so it is truncated".to_owned()),
             Some(keys) if keys != self.keys => {
-                Some(format!("its end mark counts {keys} keys, and {} came", self.keys))
+                Some(format!("its end marker counts {keys} keys, but {} were read", self.keys))
             }
             Some(_) => None,
         }
@@ -344,7 +342,7 @@ fn next_line(text: &mut Text, part: &mut Vec<u8>) -> Result<bool, String> {
     }
     let read = part.len() - begin;
     if LINE_BYTES_MAX < read as u64 {
-        return Err("it is longer than any key and value".to_owned());
+        return Err("it is too long for any key and value".to_owned());
     }
     Ok(0 < read)
 }
@@ -359,7 +357,7 @@ fn check(line: &Line) -> Result<(), String> {
         (Some(text), None) => Ok(text.len()),
         (None, Some(base64)) => {
             let bytes = from_key64(base64.as_bytes()).map(|bytes| bytes.len());
-            bytes.ok_or_else(|| format!("its {what}64 is no base64url"))
+            bytes.ok_or_else(|| format!("its {what}64 is not base64url"))
         }
         (None, None) => Err(format!("it has no {what}")),
         (Some(_), Some(_)) => Err(format!("it has both {what} and {what}64")),
@@ -376,7 +374,7 @@ fn check(line: &Line) -> Result<(), String> {
         return Err(format!("its value has {bytes} bytes; a value has at most {VALUE_BYTES_MAX}"));
     }
     if line.ttl_ms == Some(0) {
-        return Err("its time to live is 0; leave it out for a key that stays".to_owned());
+        return Err("its time to live is 0; omit it for a key that never expires".to_owned());
     }
     Ok(())
 }
@@ -384,7 +382,7 @@ fn check(line: &Line) -> Result<(), String> {
 /// Identifies a binary file and suggests what to do with it.
 fn no_text(head: &[u8]) -> Option<(&'static str, &'static str)> {
     if head.trim_ascii().is_empty() {
-        return Some(("it is empty", "name a file with keys"));
+        return Some(("it is empty", "use a file that has keys"));
     }
     match head {
         [0x28, 0xb5, 0x2f, 0xfd, ..] => {
@@ -395,7 +393,7 @@ fn no_text(head: &[u8]) -> Option<(&'static str, &'static str)> {
             "save the sheet as \"CSV UTF-8\", and import that",
         )),
         _ if head.contains(&0) => {
-            Some(("it is no text", "steadfast import --help shows what is read"))
+            Some(("it is not text", "steadfast import --help lists the supported formats"))
         }
         _ => None,
     }

@@ -15,7 +15,7 @@ use crate::api::duration::parse_ms;
 const DELIMITERS: &[u8] = b",;\t";
 /// How many rows are looked at to tell how a table is written.
 const SAMPLE_ROWS: usize = 100;
-const HEADER: &str = "put a first line that names them: key,value";
+const HEADER: &str = "add a header line: key,value";
 /// What columns may be called. Those without a name are left out.
 const NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", ""];
 /// A sentinel appended to the table: alone in a row it marks the end, inside a field it reveals an
@@ -71,7 +71,7 @@ impl<R: BufRead> Read for LineByLine<R> {
         }
         let left_bytes = self.left_bytes.checked_sub(count as u64);
         self.left_bytes = left_bytes.ok_or_else(|| {
-            io::Error::other("a row is longer than any key and value; is a quote left open?")
+            io::Error::other("a row is too long for any key and value; is a quote left open?")
         })?;
         Ok(count)
     }
@@ -126,8 +126,8 @@ impl<R: BufRead> Table<R> {
         for (i, field) in self.row.iter().enumerate() {
             let text = text(at, field)?;
             if text.starts_with(' ') && text.trim_start().starts_with('"') {
-                let why = "a quote stands behind a space, so it would be part of the value";
-                return Err(ParseError::new(at, why, "take out the spaces behind the commas"));
+                let why = "a quote follows a space, so it would be part of the value";
+                return Err(ParseError::new(at, why, "remove the spaces after the commas"));
             }
             let text = if self.dialect.trims { text.trim() } else { text };
             let name = self.dialect.columns.get(i).map_or("", String::as_str);
@@ -143,7 +143,7 @@ impl<R: BufRead> Table<R> {
 /// Records what a column says.
 fn set(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
     let number =
-        || text.trim().parse().map_err(|_no_number| format!("{name} is no number: {text}"));
+        || text.trim().parse().map_err(|_no_number| format!("{name} is not a number: {text}"));
     match name {
         "key" => line.key = Some(text.to_owned()),
         "value" => line.value = Some(text.to_owned()),
@@ -157,8 +157,8 @@ fn set(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
         "expires_at_ms" => line.expires_at_ms = Some(number()?),
         _ => {
             return Err(format!(
-                "it has more columns than the table: a value that holds the sign between columns \
-                 stands in quotes, and {text:?} is left over"
+                "it has too many columns ({text:?} is left over); quote values that contain the \
+                 delimiter"
             ));
         }
     }
@@ -186,8 +186,9 @@ impl Dialect {
             };
             let (line, names) = &rows[skip + at];
             if 0 < at {
-                let why = "it names the columns, and something stands above it";
-                let fix = "take out what stands above it; if it is a key itself, put another such line first";
+                let why = "it looks like a header, but is not the first line";
+                let fix = "remove the lines above it; if it is really a key, add a header \
+                     line at the top";
                 return Err(ParseError::new(*line, why, fix));
             }
             let columns = names.iter().map(|name| name.trim().to_lowercase());
@@ -204,9 +205,9 @@ impl Dialect {
         let first =
             samples.iter().find_map(|(_, rows)| rows.get(skip).filter(|it| is_partial(&it.1)));
         if let Some((line, _)) = first {
-            let why = "it names columns, but not both of keys and of values";
-            let fix =
-                "name them key and value; if it is a key itself, put the line `key,value` first";
+            let why = "it looks like a header, but lacks a key or value column";
+            let fix = "name the columns key and value; if it is really a key, add the header \
+                 `key,value` above it";
             return Err(ParseError::new(*line, why, fix));
         }
         Self::without_names(&samples, skip)
@@ -228,15 +229,13 @@ impl Dialect {
                 return Err(ParseError::new(line, &why, HEADER));
             }
             _ => {
-                let why =
-                    "it has two columns by more than one of the signs that may stand between them";
+                let why = "its delimiter is ambiguous: more than one gives two columns";
                 return Err(ParseError::new(1 + skip as u64, why, HEADER));
             }
         };
         if rows.iter().skip(skip).all(|(_, row)| row[1].starts_with(' ')) {
-            let why = "a space stands before each value";
-            let fix =
-                "a first line `key,value` has it be part of them, and `key, value` leaves it out";
+            let why = "every value starts with a space";
+            let fix = "add the header `key,value` to keep the spaces, or `key, value` to drop them";
             return Err(ParseError::new(1 + skip as u64, why, fix));
         }
         let columns = vec!["key".to_owned(), "value".to_owned()];
@@ -280,9 +279,9 @@ fn known(line: u64, names: Vec<String>) -> Result<Vec<String>, ParseError> {
     for (i, name) in names.iter().enumerate() {
         let is_twice = !name.is_empty() && names[..i].contains(name);
         if is_twice || !NAMES.contains(&name.as_str()) {
-            let why = format!("there is no place for the column {name:?}");
-            let fix = "take it out; an import knows key, value, ttl, ttl_ms, expires_at_ms, and key64 \
-                       and value64 for base64url";
+            let why = format!("unknown column {name:?}");
+            let fix = "remove it; the supported columns are key, value, ttl, ttl_ms, \
+                       expires_at_ms, and key64 and value64 for base64url";
             return Err(ParseError::new(line, &why, fix));
         }
     }

@@ -27,7 +27,7 @@ fn lines_and_keys_are_counted_and_a_cut_is_noticed() {
     assert_eq!(cut(&format!("{manifest}{KEY}{KEY}{}", end(2))), (4, None));
     assert_eq!(cut(&format!("{manifest}{{ \"key\": \"a\" }}\r\n{}", end(1))), (3, None));
     let (lines, why) = cut(&format!("{manifest}{KEY}{}\n", end(2)));
-    assert_eq!((lines, why.as_deref()), (3, Some("its end mark counts 2 keys, and 1 came")));
+    assert_eq!((lines, why.as_deref()), (3, Some("its end marker counts 2 keys, but 1 were read")));
     assert!(cut(&format!("{manifest}{KEY}")).1.is_some_and(|why| why.contains("no end mark")));
     let within = format!("{manifest}{KEY}{{\"key\":\"b\",\"val");
     let whole = format!("{manifest}{KEY}");
@@ -40,7 +40,7 @@ fn lines_and_keys_are_counted_and_a_cut_is_noticed() {
     assert!(100_000 < came.len() && came.ends_with("}\n"), "cut after it was packed");
     let endless = "x".repeat(usize::try_from(source::LINE_BYTES_MAX).expect("8 MiB") + 1);
     assert!(
-        sent(format!("{manifest}{endless}").as_bytes()).is_err_and(|why| why.contains("longer"))
+        sent(format!("{manifest}{endless}").as_bytes()).is_err_and(|why| why.contains("too long"))
     );
 }
 
@@ -90,7 +90,7 @@ fn objects_are_read_in_any_layout() {
     reads(&long, &long);
 
     refuses("{\"key\": \"a\", \"value\": \"1\"}\n{\"key\": \"b\", \"val", &["it: line 2: EOF"]);
-    refuses("[{\"key\": \"a\", \"value\": \"1\"},\n", &["line 2", "its list has no end"]);
+    refuses("[{\"key\": \"a\", \"value\": \"1\"},\n", &["line 2", "its array is not closed"]);
     refuses("{\"key\": \"a\",\n\"value\": 1.50}", &["line 2", "floating point", "tostring"]);
     refuses(
         "{\"key\": \"a\", \"value\": \"1\", \"owner\": 1}",
@@ -128,8 +128,8 @@ fn tables_are_read_as_spreadsheets_and_people_write_them() {
     refuses("a, 1\nb, 2\n", &["line 1", "a space"]);
     refuses("My keys,\n\nkey,value\na,1\n", &["line 3", "above"]);
     refuses("key,value,owner\na,1,me\n", &["line 1", "\"owner\""]);
-    refuses("Key;TTL\na;1h\n", &["line 1", "not both"]);
-    refuses("key,value\na,1\nb,2,3\n", &["line 3", "stands in quotes"]);
+    refuses("Key;TTL\na;1h\n", &["line 1", "lacks a key or value"]);
+    refuses("key,value\na,1\nb,2,3\n", &["line 3", "quote values"]);
     refuses("key,value\n\n\nb\n", &["line 4", "it has no value"]);
     refuses("key,value\na,\"1\nb,2\n", &["line 2", "quote"]);
     refuses("key,value,ttl\na,1,soon\n", &["line 2", "soon"]);
@@ -148,7 +148,7 @@ fn binary_files_are_detected() {
         (b" \r\n", "empty"),
         (b"\x28\xb5\x2f\xfd\x24\0", "zstdcat FILE"),
         (b"PK\x03\x04\x14\0", "CSV UTF-8"),
-        (b"\x7fELF\x02\x01\x01\0", "no text"),
+        (b"\x7fELF\x02\x01\x01\0", "not text"),
     ] {
         let why = sent(bytes).expect_err("no text");
         assert!(why.contains(words), "{why}");

@@ -109,7 +109,7 @@ unavailable: 2/3 nodes, 0/4 shards led; a shard without a leader serves no keys
  n3 ?  ?  ?  ?  4 s ago
 
  l learner  c candidate  ! leads, unconfirmed  x halted  ? down
- ~ did not answer
+ ~ did not respond
 ",
     );
 }
@@ -225,10 +225,10 @@ fn timed_out_wait_reports_what_is_missing() {
     let missed = waited(Goal::Leader, &[1, 2]);
     assert_eq!(missed.exit(), Exit::WaitDeadline);
     let talk = missed.remarks().expect("it says why");
-    assert_eq!(talk, "error: not so within 2300ms: shard s2 has no leader");
+    assert_eq!(talk, "error: timed out after 2300ms: shard s2 has no leader");
     let talk = waited(Goal::Healthy, &[1, 2]).remarks().expect("it says why");
-    let node = "node n3 is down: last heard of 4 s ago";
-    assert_eq!(talk, format!("error: not so within 2300ms: shard s2 has no leader; {node}"));
+    let node = "node n3 is down: last seen 4 s ago";
+    assert_eq!(talk, format!("error: timed out after 2300ms: shard s2 has no leader; {node}"));
     let json: Value = serde_json::from_slice(&printed(&missed, Format::Json, PIPE)).expect("JSON");
     assert_eq!((&json["met"], &json["goal"]), (&json!(false), &json!("leader")));
     assert_eq!(json["missing"], json!(["shard s2 has no leader"]));
@@ -243,7 +243,7 @@ fn unreachable_cluster_has_its_own_exit_codes() {
         report: report(&[], 0),
     };
     assert_eq!(waited.exit(), Exit::WaitDeadline);
-    assert!(waited.remarks().is_some_and(|talk| talk.contains("no endpoint answered")));
+    assert!(waited.remarks().is_some_and(|talk| talk.contains("no endpoint responded")));
 }
 
 /// A node that was heard of just now, one that is gone, and one that never said anything.
@@ -304,6 +304,6 @@ fn nodes_are_listed_with_what_is_known_of_each() {
 "
         .trim_start_matches('\n'),
     );
-    assert_eq!(output.remarks().as_deref(), Some("as n1 knows them"));
+    assert_eq!(output.remarks().as_deref(), Some("as seen by n1"));
     assert_eq!(printed(&output, Format::Raw, PIPE), b"1 2 3");
 }

@@ -113,7 +113,7 @@ fn interrupted_wait_shows_how_to_resume() {
     let left = waited(operation(Kind::Add, State::Running)).remarks().expect("it says how");
     assert_eq!(
         left,
-        "it goes on by itself; `steadfast cluster history 41 --wait` waits for its end"
+        "it continues in the background; `steadfast cluster history 41 --wait` waits for it"
     );
     let waits_for = Some("placement is paused".to_owned());
     let stuck = waited(Operation { waits_for, ..operation(Kind::Add, State::Running) }).remarks();
@@ -127,20 +127,20 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
         let operation = Operation { warnings, ..operation(Kind::Drain, State::Done) };
         Output::Membership(Membership::Asked { operation, waited: true }).remarks()
     };
-    let safe = "stop it when you like; `steadfast node undrain 4` takes it back";
+    let safe = "you can stop it now; `steadfast node undrain 4` returns it to service";
     assert_eq!(drained(&[]).as_deref(), Some(safe));
-    let warned = "warning: n3 is down\n`steadfast node undrain 4` takes the drain back";
+    let warned = "warning: n3 is down\n`steadfast node undrain 4` cancels the drain";
     assert_eq!(drained(&["n3 is down"]).as_deref(), Some(warned));
 }
 
 #[test]
 fn change_already_in_effect_is_no_error() {
-    let already = Already { why: "n4 is drained already".to_owned(), operation: None };
+    let already = Already { why: "n4 is already drained".to_owned(), operation: None };
     let output = Output::Membership(Membership::Already(already.clone()));
-    assert_eq!((table(&output).as_str(), output.exit()), ("n4 is drained already\n", Exit::Done));
+    assert_eq!((table(&output).as_str(), output.exit()), ("n4 is already drained\n", Exit::Done));
     assert_eq!(output.remarks().as_deref(), Some("nothing was changed"));
     let planned = planned(Plan { already: Some(already), ..empty() });
-    assert_eq!(table(&planned), "n4 is drained already; there is nothing to do\n");
+    assert_eq!(table(&planned), "n4 is already drained; there is nothing to do\n");
     assert_eq!(planned.exit(), Exit::Done);
 }
 
@@ -160,5 +160,5 @@ fn the_history_has_a_line_for_each() {
     assert_eq!(lines[2].last(), Some(&"running, 2 left"));
     assert_eq!(printed(&output, Format::Raw, PIPE), b"41 41");
     let none = Output::Membership(Membership::History(Vec::new()));
-    assert_eq!(table(&none), "nothing was asked of this cluster yet\n");
+    assert_eq!(table(&none), "this cluster has no operations yet\n");
 }

@@ -32,7 +32,7 @@ impl Bootstrap {
         let listed = claim.nodes.iter().find(|(node, _)| *node == claim.node);
         if listed.is_none_or(|(_, address)| *address != self.ctx.config.peer_advertise) {
             return Ok(Verdict::Refused(format!(
-                "it is advertised as {}, so the list must have it under that address",
+                "it is advertised as {}, so list it under that address",
                 self.ctx.config.peer_advertise
             )));
         }
@@ -66,7 +66,7 @@ impl Bootstrap {
         }
         // A bootstrap running here would go on to claim others, and nobody would release those.
         let Ok(turn) = Arc::clone(&self.turn).try_lock_owned() else {
-            return Err(not_now("a call to found that cluster is under way there".into()));
+            return Err(not_now("it is still bootstrapping that cluster".into()));
         };
         match self.release(cluster, turn).await {
             Ok(()) => Ok(Verdict::Done),
@@ -80,7 +80,7 @@ impl Bootstrap {
         let Release { cluster } = Release::decode(body)?;
         match self.ctx.directory.member() {
             Some(member) if member.cluster == cluster => Ok(self.initialize_meta().await),
-            Some(_) | None => Ok(Verdict::Refused("this node is not of that cluster".into())),
+            Some(_) | None => Ok(Verdict::Refused("this node is not in that cluster".into())),
         }
     }
 
@@ -117,7 +117,7 @@ impl Bootstrap {
 }
 
 fn held(node: NodeId, cluster: ClusterId) -> String {
-    format!("it is {node} of cluster {cluster} already")
+    format!("it is already {node} of cluster {cluster}")
 }
 
 fn not_now(why: String) -> Refused {

@@ -97,8 +97,8 @@ impl Bootstrap {
         let turn = Arc::clone(&self.turn).lock_owned();
         tokio::time::timeout_at(deadline, turn).await.map_err(|_elapsed| {
             InitError::NotBegun(
-                "another call founds a cluster through this node and has not ended; this one \
-                 changed nothing; the same call again waits for it"
+                "another bootstrap is still running on this node; this request changed nothing; \
+                 retry to wait for it"
                     .into(),
             )
         })
@@ -113,8 +113,8 @@ impl Bootstrap {
             self.check_free(&claim).await
         });
         free.await.unwrap_or_else(|_elapsed| {
-            let why = "not every listed node answered in time; nothing was changed: see that all run \
-                       and reach each other, or correct the list";
+            let why = "not every listed node responded in time; nothing was changed: check that \
+                       all are running and can reach each other, or correct the list";
             Err(InitError::NotBegun(why.to_owned()))
         })?;
         self.claim_self(claim).await
@@ -132,7 +132,7 @@ impl Bootstrap {
             Err(ClaimFailure::Refused(why)) => return Err(self.roll_back(claim, turn, &why).await),
             Err(ClaimFailure::Unknown(why)) => {
                 return Err(InitError::Unavailable(format!(
-                    "{why}; the nodes claimed so far wait for the same call, which goes on from here"
+                    "{why}; the nodes claimed so far stay claimed; repeat the request to resume"
                 )));
             }
         }
@@ -170,7 +170,7 @@ impl Bootstrap {
         own.map(|(node, _)| *node).ok_or_else(|| {
             InitError::BadRequest(format!(
                 "this node is not on the list: its peers reach it at {me}; nothing was changed; \
-                 list that address, or send the call to a listed node"
+                 list that address, or send the request to a listed node"
             ))
         })
     }
@@ -230,12 +230,12 @@ impl Bootstrap {
         }
         if held.is_empty() {
             return InitError::Conflict(format!(
-                "{refused}; what was claimed for this cluster was released"
+                "{refused}; the nodes claimed for this cluster were released"
             ));
         }
         InitError::Unavailable(format!(
-            "{refused}; and not every claim could be released: {}; the same call again tries to \
-             release them, once all listed nodes can be reached",
+            "{refused}; and not every claim could be released: {}; retry to release them once all \
+             listed nodes are reachable",
             held.join("; ")
         ))
     }
@@ -252,8 +252,8 @@ impl Bootstrap {
         match verdict {
             Verdict::Done => Ok(()),
             Verdict::Taken(why) | Verdict::Refused(why) => Err(InitError::Unavailable(format!(
-                "{first} at {address} did not found the cluster: {why}; the same call again goes \
-                 on from here"
+                "{first} at {address} did not bootstrap the cluster: {why}; repeat the request to \
+                 resume"
             ))),
         }
     }
@@ -289,7 +289,7 @@ impl Bootstrap {
         if table.version() == Epoch(0) {
             return Err("this node has not seen the map yet".into());
         }
-        Err(format!("{} did not serve in time", creating_shards(&table).join(" ")))
+        Err(format!("{} was not ready in time", creating_shards(&table).join(" ")))
     }
 
     #[cfg(test)]
@@ -313,8 +313,8 @@ fn creating_shards(table: &RoutingTable) -> Vec<String> {
 fn unfinished(claim: &Claim, why: &str) -> InitError {
     let cluster = claim.cluster;
     InitError::Unavailable(format!(
-        "all nodes are claimed for cluster {cluster}, but not all of its shards serve yet: {why}; \
-         the same call again goes on from here"
+        "all nodes are claimed for cluster {cluster}, but not all shards are ready yet: {why}; \
+         repeat the request to resume"
     ))
 }
 
@@ -331,9 +331,9 @@ fn same_claim(held: Claim, asked: Claim) -> Result<Claim, InitError> {
     }
     let listed: Vec<String> = held.nodes.iter().map(|(_, it)| it.to_string()).collect();
     Err(InitError::Conflict(format!(
-        "this node is {} of cluster {} already, with {} shards, {} replicas of each and the nodes \
-         {}; nothing was changed; to go on founding that cluster, ask for the same numbers and \
-         list exactly these nodes in this order",
+        "this node is already {} of cluster {}, with {} shards, {} replicas of each and the nodes \
+         {}; nothing was changed; to resume that bootstrap, use the same numbers and exactly these \
+         nodes in this order",
         held.node,
         held.cluster,
         held.shards,
@@ -349,7 +349,7 @@ fn listed(addresses: &[Address]) -> Result<Vec<(NodeId, Address)>, InitError> {
     if addresses.len() != 1 && !(least..=most).contains(&addresses.len()) {
         let count = addresses.len();
         return bad(format!(
-            "a cluster begins with 1 node, or with {least} to {most}, and {count} are listed; list the \
+            "a new cluster needs 1 node, or {least} to {most}, but {count} are listed; list the \
              peer address of each"
         ));
     }
@@ -371,7 +371,7 @@ fn replicas(request: &InitRequest) -> Result<u32, InitError> {
     let bad = |why: String| Err(InitError::BadRequest(format!("{why}; nothing was changed")));
     if !(1..=limits::SHARDS_MAX).contains(shards) {
         let most = limits::SHARDS_MAX;
-        return bad(format!("a cluster has 1 to {most} shards, and {shards} are asked for"));
+        return bad(format!("a cluster has 1 to {most} shards, but {shards} were requested"));
     }
     if nodes.len() == 1 && [1, limits::REPLICAS_MIN].contains(replicas) {
         return Ok(1);
@@ -379,13 +379,13 @@ fn replicas(request: &InitRequest) -> Result<u32, InitError> {
     if *replicas < limits::REPLICAS_MIN || replicas.is_multiple_of(2) {
         let least = limits::REPLICAS_MIN;
         return bad(format!(
-            "{replicas} replicas are asked for; it must be an odd number from {least} on, for an \
-             even one survives no more failures than the next lower odd one"
+            "{replicas} replicas were requested; it must be an odd number, at least {least}: an \
+             even number adds no fault tolerance"
         ));
     }
     if nodes.len() < *replicas as usize {
         let count = nodes.len();
-        return bad(format!("{replicas} replicas need as many nodes, and {count} are listed"));
+        return bad(format!("{replicas} replicas need as many nodes, but {count} are listed"));
     }
     Ok(*replicas)
 }

@@ -81,7 +81,10 @@ impl Relay {
             if timeout_at(deadline, sent).await.is_err() {
                 for (node, queue) in self.queues().iter_mut().filter(|(_, queue)| queue.is_full()) {
                     queue.is_stuck = true;
-                    tracing::warn!(%node, "it takes no messages in time: its subscribers miss some");
+                    tracing::warn!(
+                        %node,
+                        "the peer is too slow to accept messages: its subscribers miss some"
+                    );
                 }
                 return;
             }

@@ -95,9 +95,10 @@ impl Context {
         let asked = self.transport().ask(address, kind, body);
         let answer = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, asked)
             .await
-            .map_err(|_elapsed| format!("{address} did not answer in time"))?
+            .map_err(|_elapsed| format!("{address} did not respond in time"))?
             .map_err(|error: AskError| error.to_string())?;
-        Verdict::decode(answer).map_err(|error| format!("{address} answered nonsense: {error}"))
+        Verdict::decode(answer)
+            .map_err(|error| format!("{address} sent an invalid response: {error}"))
     }
 
     /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: stopping.

@@ -24,7 +24,7 @@ impl Tasks {
     pub(crate) fn reap(&self) {
         let mut running = self.running();
         if let Some(why) = runtime::reap(&mut running) {
-            self.fail(format!("a task of this node has ended: {why}"));
+            self.fail(format!("a background task has exited: {why}"));
         }
     }
 

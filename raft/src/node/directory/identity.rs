@@ -86,7 +86,7 @@ pub enum Claimed {
 pub enum ClaimError {
     /// The node is another's.
     #[error(
-        "this node is {node} of cluster {cluster} already; to use it elsewhere, stop it and start \
+        "this node is already {node} of cluster {cluster}; to use it elsewhere, stop it and start \
          it on an empty directory"
     )]
     Taken {
@@ -97,7 +97,8 @@ pub enum ClaimError {
     },
     /// The disk has no room for it now. Nothing was changed.
     #[error(
-        "the identity cannot be written now: {0}; nothing was changed; make room and try again"
+        "the identity cannot be written now: {0}; nothing was changed; free disk space and try \
+         again"
     )]
     NoRoom(io::Error),
     /// The disk failed. Either may be on it, so the node must stop.

@@ -106,7 +106,7 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, StartError> {
         }
         StartError(format!(
             "the data directory {} is in use by another process; nothing was changed; stop that \
-             process, or give this node a directory of its own",
+             process, or use another directory",
             path.display()
         ))
     })
@@ -174,11 +174,11 @@ fn refused(error: impl std::error::Error) -> StartError {
 #[expect(clippy::wildcard_enum_match_arm, reason = "what a system may say has no end")]
 fn unusable(path: &Path, what: &str, error: &io::Error) -> StartError {
     let advice = match error.kind() {
-        io::ErrorKind::PermissionDenied => "give this user the right to write there",
+        io::ErrorKind::PermissionDenied => "give this user write permission",
         io::ErrorKind::ReadOnlyFilesystem => "mount the file system writable",
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on the disk",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free disk space",
         io::ErrorKind::NotFound => "check the path",
-        io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => "name a directory",
+        io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => "choose a directory",
         _ => "check the disk",
     };
     StartError(format!(

@@ -32,8 +32,8 @@ use crate::transport::refusal::{Code, Refusal};
 use crate::types::{Boot, DirectoryId, NodeId, Sequence};
 
 const RECORD: Record = Record { name: "memory", magic: *b"stdf-mem", version: 1 };
-const ADVICE: &str =
-    "move it away to go on without a memory of the peers, while all of them are up and healthy";
+const ADVICE: &str = "move it away to start without the saved peer state, but only while all \
+     peers are up and healthy";
 
 /// The sequence recorded for a log that has lost entries: higher than any real one.
 const CONDEMNED: Sequence = Sequence(u64::MAX);
@@ -83,7 +83,7 @@ impl PeerMemory {
     /// Takes a peer's part of an exchange: remembers it, or says why the peer must not go on.
     pub fn hear(&mut self, node: NodeId, exchange: &Exchange) -> Result<(), Refusal> {
         let Some(remembered) = self.peers.get(&node).copied() else {
-            let text = format!("{node} exchanges without having presented itself");
+            let text = format!("{node} sent its status without a handshake");
             return Err(Refusal::new(Code::Stranger, text));
         };
         if exchange.start != remembered.start {
@@ -169,16 +169,16 @@ impl PeerRecord {
 
 fn other_directory(node: NodeId, presented: DirectoryId, remembered: DirectoryId) -> Refusal {
     let text = format!(
-        "{node} lives in directory {remembered}, not in {presented}: a node that lost its \
-         directory must not vote under its old id; replace it by a new node"
+        "{node} is known with directory {remembered}, not {presented}: a node that lost its \
+         directory must not vote under its old id; replace it with a new node"
     );
     Refusal::new(Code::OtherDirectory, text)
 }
 
 fn overtaken(node: NodeId, presented: Boot, remembered: Boot) -> Refusal {
     let text = format!(
-        "{node} presents boot {presented}, and boot {remembered} of its directory was seen: this \
-         is an older process, or an older copy of the directory was restored; stop it, and \
+        "{node} reports boot {presented}, but boot {remembered} of its directory was already seen: \
+         this is an older process, or an older copy of the directory was restored; stop it, and \
          replace the node if the newer directory is gone"
     );
     Refusal::new(Code::OldBoot, text)
@@ -194,12 +194,11 @@ fn copied(node: NodeId, boot: Boot) -> Refusal {
 
 fn lost_log(node: NodeId, recovered: Sequence, remembered: Sequence) -> Refusal {
     let reach = match remembered {
-        CONDEMNED => "lacks an entry that it had answered for".to_owned(),
+        CONDEMNED => "lacks an entry that it had acknowledged".to_owned(),
         _ => format!("ends at {recovered} and was durable up to {remembered}"),
     };
     let text = format!(
-        "the log of {node} {reach}: what it lost it had promised to keep; replace the node by a new \
-         one"
+        "the log of {node} {reach}: it has lost acknowledged data; replace the node with a new one"
     );
     Refusal::new(Code::LostLog, text)
 }

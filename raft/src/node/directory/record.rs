@@ -40,9 +40,9 @@ pub enum RecordError {
     },
     /// An earlier build wrote it, and this one does not read that form. Nothing was changed.
     #[error(
-        "{path} was written by an earlier build: it is of version {found}, and this build reads \
-         version {known}; nothing was changed; go on with the build that wrote it, or start on an \
-         empty directory"
+        "{path} was written by an earlier build: it has version {found}, and this build reads \
+         version {known}; nothing was changed; use the build that wrote it, or start on an empty \
+         directory"
     )]
     Older {
         /// The file.
@@ -54,8 +54,8 @@ pub enum RecordError {
     },
     /// A later build wrote it. Nothing was changed.
     #[error(
-        "{path} was written by a later build: it is of version {found}, and this build reads \
-         version {known}; nothing was changed; upgrade to the build that wrote it"
+        "{path} was written by a later build: it has version {found}, and this build reads version \
+         {known}; nothing was changed; upgrade to the build that wrote it"
     )]
     Newer {
         /// The file.
@@ -67,8 +67,8 @@ pub enum RecordError {
     },
     /// A later release has used the directory. Nothing was changed.
     #[error(
-        "{path} says that this directory holds what came with release {needed}, and this build is of \
-         release {build}; nothing was changed; upgrade to release {needed} or a later one"
+        "{path} says that this directory needs release {needed}, but this build is release \
+         {build}; nothing was changed; upgrade to release {needed} or later"
     )]
     Release {
         /// The file.

@@ -36,7 +36,7 @@ impl StoppedNode {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 return Err(StartError(format!(
-                    "a node runs on {}; stop it first, or export from it as it runs: steadfast export \
+                    "a node is running on {}; stop it first, or export online: steadfast export \
                      without --data",
                     path.display()
                 )));
@@ -48,15 +48,15 @@ impl StoppedNode {
             Opened::First => {
                 let path = path.display();
                 return Err(StartError(format!(
-                    "{path} is no data directory of a node: it has no identity; name what `steadfast \
-                     start --data` was given"
+                    "{path} is not a node's data directory: it has no identity; use the path given \
+                     to `steadfast start --data`"
                 )));
             }
         };
         let Some(member) = identity.member() else {
             let path = path.display();
             return Err(StartError(format!(
-                "the node of {path} never was in a cluster: it has no keys"
+                "the node of {path} was never in a cluster: it has no keys"
             )));
         };
         let log = StoredLog::open(disk, path.join("log"), identity.directory()).map_err(refused)?;

@@ -179,7 +179,11 @@ impl Leaders {
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
         match self.transfer(&shard, to, TransferCause::Preference, deadline).await {
             Ok(()) => {
-                tracing::info!(group = %shard.group(), %to, "leadership went where it is preferred");
+                tracing::info!(
+                    group = %shard.group(),
+                    %to,
+                    "leadership moved to the preferred node"
+                );
                 true
             }
             Err(error) => {
@@ -284,8 +288,10 @@ fn led(shard: &Shard, since: Duration) -> Option<Led> {
 
 async fn give(shard: &Shard, to: NodeId, deadline: Instant) {
     match shard.hand_to(to, deadline).await {
-        Ok(()) => tracing::info!(group = %shard.group(), %to, "handed over"),
-        Err(error) => tracing::warn!(group = %shard.group(), %to, %error, "not handed over yet"),
+        Ok(()) => tracing::info!(group = %shard.group(), %to, "leadership transferred"),
+        Err(error) => {
+            tracing::warn!(group = %shard.group(), %to, %error, "leadership not transferred yet")
+        }
     }
 }
 

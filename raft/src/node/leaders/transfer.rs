@@ -65,7 +65,7 @@ pub enum TransferError {
         waited_ms: u64,
     },
     /// The node was asked to lead, and was not seen to.
-    #[error("{node} was asked to lead shard {shard}, and was not seen to in time")]
+    #[error("the transfer of shard {shard} to {node} was not confirmed in time")]
     TimedOut {
         /// The shard.
         shard: ShardId,
@@ -83,17 +83,17 @@ pub enum Refusal {
     #[error("its voters are being changed")]
     Joint,
     /// The node has no vote in the shard.
-    #[error("the node has no vote in it; those that have are {}", join_ids(.voters))]
+    #[error("the node is not a voter; the voters are {}", join_ids(.voters))]
     NotVoter {
         /// Those that have.
         voters: Vec<NodeId>,
     },
     /// The leader has not heard from the node lately.
-    #[error("the leader has not heard from the node lately")]
+    #[error("the leader has not heard from the node recently")]
     Unreachable,
     /// The node's replica lacks too much.
     #[error(
-        "the node lacks {entries} entries; at most {} may be missing",
+        "the node is {entries} entries behind; the limit is {}",
         limits::TRANSFER_LAG_ENTRIES_MAX
     )]
     Lags {

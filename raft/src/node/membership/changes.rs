@@ -93,9 +93,7 @@ pub enum ChangeError {
     #[error("{}", unsafe_because(.0))]
     Unsafe(Plan),
     /// The map has changed since the plan was made.
-    #[error(
-        "the plan was made on version {planned} of the cluster's map, which is at {now} by now"
-    )]
+    #[error("the plan was made on version {planned} of the cluster map, which is now at {now}")]
     Outdated {
         /// The version of the plan.
         planned: Epoch,
@@ -164,13 +162,12 @@ impl Node {
             let (version, changed) = begun.map_err(|error| not_begun(&error))?;
             if changed {
                 return self.progress(OperationId(version.0)).ok_or_else(|| {
-                    ChangeError::Unknown(format!("operation {version} has begun, as far as known"))
+                    ChangeError::Unknown(format!("operation {version} has probably started"))
                 });
             }
         }
         Err(ChangeError::Unavailable(
-            "the cluster's map changes all the time; nothing was begun; try again in a moment"
-                .into(),
+            "the cluster map keeps changing; nothing was started; try again in a moment".into(),
         ))
     }
 }
@@ -192,7 +189,7 @@ impl Membership {
             return Err(ChangeError::NoCluster);
         }
         self.router.wait_for_newest_map(deadline).await.map_err(|why| {
-            ChangeError::Unavailable(format!("the cluster's map cannot be read: {why}"))
+            ChangeError::Unavailable(format!("the cluster map cannot be read: {why}"))
         })?;
         let table = self.ctx.table();
         let now = table.version();
@@ -264,7 +261,7 @@ impl Membership {
             }
             Err(_elapsed) => {
                 return Err(ChangeError::Unavailable(start_first(&format!(
-                    "{peer} does not answer"
+                    "{peer} does not respond"
                 ))));
             }
         };
@@ -273,7 +270,7 @@ impl Membership {
             return Err(self.already(table, found));
         }
         if limits::NODES_MAX <= map.nodes().len() {
-            let why = format!("the cluster has {} nodes, which is the most", limits::NODES_MAX);
+            let why = format!("the cluster already has the maximum of {} nodes", limits::NODES_MAX);
             return Err(ChangeError::Conflict(why));
         }
         let replaced =
@@ -298,10 +295,10 @@ fn not_begun(error: &RequestError) -> ChangeError {
 fn why_not_allowed(map: &Meta, request: &Request) -> String {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
     match request {
-        Request::Pause => "placement is paused already".into(),
+        Request::Pause => "placement is already paused".into(),
         Request::Resume => "placement is not paused".into(),
         Request::Add { addresses, .. } => {
-            format!("a node at {} is on its way already", addresses.peer)
+            format!("a node at {} is already joining", addresses.peer)
         }
         Request::Replace { node, .. }
         | Request::Remove { node }
@@ -309,10 +306,10 @@ fn why_not_allowed(map: &Meta, request: &Request) -> String {
         | Request::Undrain { node } => match phase(node) {
             Some(NodePhase::Joining) => format!("{node} has not joined yet"),
             Some(NodePhase::Active) => format!("{node} is not drained"),
-            Some(NodePhase::Draining) => format!("{node} is drained already"),
-            Some(NodePhase::Leaving { heir: None }) => format!("{node} is being removed already"),
+            Some(NodePhase::Draining) => format!("{node} is already drained"),
+            Some(NodePhase::Leaving { heir: None }) => format!("{node} is already being removed"),
             Some(NodePhase::Leaving { heir: Some(heir) }) => {
-                format!("{node} is being replaced by {heir} already")
+                format!("{node} is already being replaced by {heir}")
             }
             None => format!("there is no node {node}"),
         },
@@ -337,8 +334,8 @@ fn find(map: &Meta, asked: &ChangeRequest) -> Option<RepeatedRequest> {
             let found = nodes.find(|(node, it)| joins(node) && it.addresses.peer == peer.0);
             let node = *found?.0;
             let why = match replaced_by(map, node) {
-                Some(old) => format!("{node} at {peer} is taking the place of {old} already"),
-                None => format!("{node} at {peer} is joining already"),
+                Some(old) => format!("{node} at {peer} is already replacing {old}"),
+                None => format!("{node} at {peer} is already joining"),
             };
             return Some(RepeatedRequest { why, operation: added_by(map, node) });
         }
@@ -347,30 +344,30 @@ fn find(map: &Meta, asked: &ChangeRequest) -> Option<RepeatedRequest> {
             let heir = record.node?;
             match (phase(node), &record.ended) {
                 (Some(NodePhase::Leaving { heir: Some(it) }), None) if it == heir => {
-                    format!("{heir} at {peer} is taking the place of {node} already")
+                    format!("{heir} at {peer} is already replacing {node}")
                 }
                 (None, Some((_, None)))
                     if matches!(phase(&heir), Some(NodePhase::Active | NodePhase::Draining)) =>
                 {
-                    format!("{heir} at {peer} has taken the place of {node} already")
+                    format!("{heir} at {peer} has already replaced {node}")
                 }
                 _ => return None,
             }
         }
         ChangeRequest::Remove { node } => match phase(node) {
-            Some(NodePhase::Leaving { heir: None }) => format!("{node} is leaving already"),
+            Some(NodePhase::Leaving { heir: None }) => format!("{node} is already leaving"),
             None if NodeId::default() < *node && map.has_left(*node) => {
-                format!("{node} has left already")
+                format!("{node} has already left")
             }
             _ => return None,
         },
         ChangeRequest::Drain { node } if phase(node) == Some(NodePhase::Draining) => {
-            format!("{node} is drained already")
+            format!("{node} is already drained")
         }
         ChangeRequest::Undrain { node } if phase(node) == Some(NodePhase::Active) => {
             format!("{node} is not drained")
         }
-        ChangeRequest::Pause if map.is_paused() => "placement is paused already".into(),
+        ChangeRequest::Pause if map.is_paused() => "placement is already paused".into(),
         ChangeRequest::Resume if !map.is_paused() => "placement is not paused".into(),
         ChangeRequest::Drain { .. }
         | ChangeRequest::Undrain { .. }
@@ -386,7 +383,7 @@ fn joined(map: &Meta, asked: &ChangeRequest, member: NodeId) -> Option<RepeatedR
     let phase = map.nodes().get(&member)?.phase;
     let stays = !matches!(phase, NodePhase::Leaving { .. });
     stays.then(|| RepeatedRequest {
-        why: format!("{peer} is {member} of this cluster already"),
+        why: format!("{peer} is already {member} of this cluster"),
         operation: added_by(map, member),
     })
 }
@@ -443,7 +440,7 @@ fn why_cannot_join(
     peer: &Address,
     replaced: Option<NodeId>,
 ) -> Option<String> {
-    let fresh = "a new node is started on an empty data directory";
+    let fresh = "start a new node on an empty data directory";
     if let Some(member) = met.member {
         if member.cluster != map.cluster() {
             let (node, cluster) = (member.node, member.cluster);
@@ -456,12 +453,12 @@ fn why_cannot_join(
             let node = member.node;
             return Some(format!("{peer} was {node} of this cluster and left it; {fresh}"));
         }
-        return Some(format!("{peer} is {} of this cluster already", member.node));
+        return Some(format!("{peer} is already {} of this cluster", member.node));
     }
     if met.peer != *peer {
         return Some(format!(
-            "the node at {peer} says that its peers reach it at {}; use that address, or start it with \
-             --advertise-peer {peer}",
+            "the node at {peer} advertises {}; use that address, or start it with --advertise-peer \
+             {peer}",
             met.peer
         ));
     }
@@ -471,8 +468,8 @@ fn why_cannot_join(
     let same = map.nodes().iter().find(|(_, record)| record.addresses.peer == peer.0);
     let (node, _) = same.filter(|(node, _)| Some(**node) != replaced)?;
     Some(format!(
-        "{node} was last seen at {peer}, where there is a node with an empty directory now; to have \
-         that one take its place: steadfast node replace {} --with {peer}",
+        "{node} was last seen at {peer}, where a node with an empty directory now runs; to replace \
+         it: steadfast node replace {} --with {peer}",
         node.0
     ))
 }

@@ -118,7 +118,7 @@ impl MetaLeader<'_> {
 
     /// Gives up on a node that was to join.
     async fn reject_node(&self, node: NodeId, why: String) {
-        tracing::warn!(%node, why, "the new node does not join");
+        tracing::warn!(%node, why, "the new node failed to join");
         let table = self.membership.ctx.table();
         let running = table.meta().operations().iter();
         let about = running.filter(|(_, it)| it.node == Some(node) && it.ended.is_none());
@@ -152,7 +152,10 @@ impl MetaLeader<'_> {
             let table = self.membership.ctx.table();
             let map = table.meta();
             if let Some(release) = self.membership.next_release(map).await {
-                tracing::info!(%release, "every node runs this release: what came with it is used now");
+                tracing::info!(
+                    %release,
+                    "every node runs this release: its features are now enabled"
+                );
                 self.propose(MetaCommand::Release(release)).await;
             }
             self.wait_for_work(map).await;
@@ -163,7 +166,7 @@ impl MetaLeader<'_> {
         let cluster_state = self.membership.monitor.cluster_state();
         let next = policy::next(map, &cluster_state);
         for stuck in &next.stuck {
-            tracing::debug!(shard = %stuck.shard, why = stuck.why, "a replica stays for now");
+            tracing::debug!(shard = %stuck.shard, why = stuck.why, "a replica cannot be moved yet");
         }
         self.change_to_cancel(map)
             .or_else(|| node_to_forget(map))
@@ -242,7 +245,7 @@ impl MetaLeader<'_> {
         match self.membership.router.change_map(command, deadline).await {
             Ok((_, changed)) => changed,
             Err(error) => {
-                tracing::info!(%error, "the map is not changed");
+                tracing::info!(%error, "the cluster map was not updated");
                 false
             }
         }
@@ -280,18 +283,18 @@ fn outcome(
             Some(NodePhase::Active | NodePhase::Draining) => {
                 operation.node.is_some_and(is_settled).then_some(None)
             }
-            Some(NodePhase::Leaving { .. }) | None => Some(Some("the node went again".into())),
+            Some(NodePhase::Leaving { .. }) | None => Some(Some("the node was removed".into())),
         },
         Request::Remove { node } => phase(*node).is_none().then_some(None),
         Request::Replace { node, .. } => match phase(*node) {
             None => Some(None),
             Some(NodePhase::Leaving { .. }) => None,
-            Some(_) => Some(Some("the node that was to take its place went again".into())),
+            Some(_) => Some(Some("its replacement was removed".into())),
         },
         Request::Drain { node } if phase(*node) == Some(NodePhase::Draining) => {
             (!leads(*node)).then_some(None)
         }
-        Request::Drain { .. } => Some(Some("it was taken back".into())),
+        Request::Drain { .. } => Some(Some("it was cancelled".into())),
         Request::Undrain { .. } | Request::Pause | Request::Resume => Some(None),
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn activate(membership: &Membership, shard: &Shard) {
         let table = Arc::clone(&tables.borrow_and_update());
         let Some(record) = creating(&table, group) else { return };
         if let Err(why) = membership.activation_step(shard, record).await {
-            tracing::info!(%group, why, "not founded yet");
+            tracing::info!(%group, why, "not bootstrapped yet");
         }
         tokio::select! {
             biased;
@@ -80,11 +80,15 @@ pub(super) async fn reconcile(membership: &Membership, shard: &Shard) {
             // A leader that does not know its membership yet will in a moment.
             Ok(Step::There) => before.leader != Some(shard.me()) || knew_members,
             Ok(waits) => {
-                tracing::debug!(group = %shard.group(), ?waits, "the members are not changed yet");
+                tracing::debug!(
+                    group = %shard.group(),
+                    ?waits,
+                    "the membership change is still pending"
+                );
                 false
             }
             Err(why) => {
-                tracing::info!(group = %shard.group(), why, "the members are not changed");
+                tracing::info!(group = %shard.group(), why, "the membership change failed");
                 false
             }
         };
@@ -157,7 +161,7 @@ impl Membership {
 
     /// Cancels a change of members because a new replica does not answer.
     async fn take_back(&self, shard: &Shard, silent: ReplicaId) {
-        tracing::warn!(group = %shard.group(), %silent, "the change of members is given up");
+        tracing::warn!(group = %shard.group(), %silent, "the membership change was abandoned");
         let (at, shard) = (self.ctx.table().version(), shard.group().shard);
         let decision = Box::new(Decision::TakeBack { shard });
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
@@ -176,13 +180,13 @@ impl Membership {
         let id = shard.group().shard;
         let Some(change) = map.changes().get(&id) else { return Ok(()) };
         if !shard.is_settled(seen, deadline).await {
-            return Err("no majority confirms the members yet".into());
+            return Err("no majority has confirmed the membership yet".into());
         }
         let made = seen.voters() == Some(set(&change.replicas));
         assert!(made || change.taken_back, "{id}: nobody goes back who was not told to");
         let report = MetaCommand::Changed { shard: id, number: change.number, made };
         self.router.change_map(report, deadline).await.map_err(|error| error.to_string())?;
-        tracing::info!(group = %shard.group(), made, "the members have changed");
+        tracing::info!(group = %shard.group(), made, "the membership has changed");
         Ok(())
     }
 }

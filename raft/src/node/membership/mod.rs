@@ -59,7 +59,7 @@ pub(super) struct Membership {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReleaseError {
     /// It never will be.
-    #[error("the cluster has been founded; a claim cannot be released any more")]
+    #[error("the cluster is already bootstrapped; a claim can no longer be released")]
     Bootstrapped,
     /// It may be held or not.
     #[error("{0}")]
@@ -92,7 +92,7 @@ impl Membership {
             return Ok(());
         }
         let claim = self.ctx.directory.claimed();
-        let claim = claim.ok_or("this node is claimed no more: it was released meanwhile")?;
+        let claim = claim.ok_or("this node is no longer claimed: it was released")?;
         let peers: BTreeMap<_, _> =
             claim.nodes.iter().filter(|(node, _)| *node != claim.node).cloned().collect();
         self.ctx.transport().set_peers(&peers);
@@ -189,7 +189,7 @@ impl Membership {
         for shard in self.replicas.all() {
             let group = shard.group();
             if group.shard != ShardId::META && !table.lists(group, shard.me()) {
-                tracing::info!(%group, me = %shard.me(), "the map has no such replica here any more");
+                tracing::info!(%group, me = %shard.me(), "the map no longer has this replica here");
                 self.replicas.close(&shard).await;
             }
         }
@@ -267,7 +267,7 @@ async fn erase_leftovers(membership: &Membership) {
                 Err(why) => Err(why),
             };
             if let Err(why) = &erased {
-                tracing::info!(why, "what is left of former replicas stays for now");
+                tracing::info!(why, "the data of former replicas cannot be removed yet");
             }
             // What was being opened just then is closed first.
             if erased.is_err() || membership.replicas.has_leftovers().await {

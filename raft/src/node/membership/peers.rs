@@ -53,12 +53,12 @@ pub(super) async fn announce(membership: &Membership) {
             continue;
         };
         if let Some(why) = membership.check_advertised_address().await {
-            tracing::warn!(why, "the new addresses are not announced");
+            tracing::warn!(why, "the new addresses were not announced");
         } else {
             let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
             match membership.router.change_map(announcement, deadline).await {
                 Ok(_) => continue,
-                Err(error) => tracing::info!(%error, "what is new here is not announced yet"),
+                Err(error) => tracing::info!(%error, "this node's changes are not announced yet"),
             }
         }
         sleep(pause).await;
@@ -86,8 +86,8 @@ impl Membership {
                         self.ctx.transport().sighted(member.node, met.start().boot, met.peer);
                     }
                 }
-                Ok(_) => tracing::debug!(%place, "a seed is no node of this cluster"),
-                Err(error) => tracing::debug!(%error, "a seed does not answer"),
+                Ok(_) => tracing::debug!(%place, "a seed is not a node of this cluster"),
+                Err(error) => tracing::debug!(%error, "a seed does not respond"),
             }
         }
     }
@@ -149,8 +149,8 @@ impl Membership {
         let met = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, meeting).await.ok()?.ok()?;
         (met.directory != self.ctx.directory.present().directory).then(|| {
             format!(
-                "this node is advertised to its peers as {address}, but another node answers \
-                 there; give each an address of its own with --advertise-peer"
+                "this node is advertised to its peers as {address}, but another node responds \
+                 there; give each its own address with --advertise-peer"
             )
         })
     }

@@ -35,7 +35,7 @@ impl Membership {
         match try_join_all(noting).await {
             Ok(_) => Some(release),
             Err(why) => {
-                tracing::info!(%release, why, "not every node can go on to this release yet");
+                tracing::info!(%release, why, "not every node supports this release yet");
                 None
             }
         }
@@ -58,12 +58,13 @@ impl Membership {
         if node == self.ctx.me() {
             return self.record_release(release).await.map_err(|error| error.to_string());
         }
-        let peer = self.ctx.transport().peer(node).ok_or_else(|| format!("{node} is no peer"))?;
+        let peer =
+            self.ctx.transport().peer(node).ok_or_else(|| format!("{node} is not a peer"))?;
         let asked = peer.request(Kind::Need, GroupId::default(), encode(release));
         let waiting = asked.map_err(|error| error.to_string())?;
         match timeout(limits::BOOTSTRAP_TIMEOUT, waiting).await {
             Ok(answer) => answer.map(drop).map_err(|error| format!("{node}: {error}")),
-            Err(_elapsed) => Err(format!("{node} did not answer in time")),
+            Err(_elapsed) => Err(format!("{node} did not respond in time")),
         }
     }
 
@@ -93,9 +94,8 @@ pub(crate) fn check_release(map: &Meta, build: &str) -> Result<(), Refusal> {
     if needed <= Release::of(build).unwrap_or_default() {
         return Ok(());
     }
-    let text = format!(
-        "this cluster has used what came with release {needed}, and that node runs {build}: upgrade it"
-    );
+    let text =
+        format!("this cluster needs release {needed}, but that node runs {build}: upgrade it");
     Err(Refusal::new(Code::Version, text))
 }
 

@@ -147,8 +147,8 @@ fn lost_without(map: &Meta, stopped: NodeId, gone: &[(&NodeId, &NodeRecord)]) ->
     });
     match (lost.count(), map.shards().len()) {
         (0, _) => None,
-        (lost, all) if lost == all => Some("no shard serves".into()),
-        (lost, all) => Some(format!("{lost} of {all} shards do not serve")),
+        (lost, all) if lost == all => Some("no shard is available".into()),
+        (lost, all) => Some(format!("{lost} of {all} shards are unavailable")),
     }
 }
 
@@ -162,7 +162,7 @@ fn unled(map: &Meta, cluster_state: &ClusterState) -> Vec<BlockedReplica> {
     let unled = map.shards().iter().filter(|(_, record)| !record.replicas.iter().any(can_lead));
     let stuck = |(shard, _): (&ShardId, _)| BlockedReplica {
         shard: *shard,
-        why: "all others that could lead it are drained, or cannot be reached".into(),
+        why: "all other possible leaders are drained or unreachable".into(),
         wants_node: false,
     };
     unled.map(stuck).collect()

@@ -112,14 +112,14 @@ pub(in crate::node) fn held_up(
     });
     due.clone().next()?;
     let why = if cluster_state.ailing.contains(&node) {
-        "its disk is full, or a replica there does not run"
+        "its disk is full, or one of its replicas is not running"
     } else if due.all(|(shard, _)| !cluster_state.has_room(node, *shard)) {
         "its disk has no room for them"
     } else {
         return None;
     };
     Some(format!(
-        "{node} gets no replicas, for {why}; make room there, or take it out again: steadfast node \
+        "{node} gets no replicas because {why}; free space there, or remove it: steadfast node \
          remove {}",
         node.0
     ))
@@ -213,7 +213,8 @@ impl<'a> View<'a> {
         let gone: Vec<_> = gone.map(ToString::to_string).collect();
         let all: Vec<_> = lacking.iter().map(ToString::to_string).collect();
         Some(format!(
-            "no majority of {} can be reached, for {} cannot; start what is down first, or replace it",
+            "no majority of {} is reachable ({} unreachable); start the nodes that are down first, \
+             or replace them",
             all.join(", "),
             gone.join(" and ")
         ))

@@ -177,7 +177,7 @@ impl Replicas {
 
     /// Erases a former replica's snapshots and log, except for its vote.
     async fn erase(&self, log_owners: &mut LogOwners, group: GroupId) -> io::Result<()> {
-        tracing::info!(%group, "what a former replica had here is erased");
+        tracing::info!(%group, "deleted the data of a former replica");
         // Recorded first, so that a crash cannot leave half a log that may be opened.
         if let Some(held) = log_owners.held.get(&group) {
             let over = LogOwner { is_over: true, ..*held };

@@ -185,7 +185,7 @@ impl Replicas {
         let shards = self.all();
         let running = shards.iter().filter(|shard| shard.halted().is_none());
         if timeout_at(deadline, join_all(running.map(Shard::settled))).await.is_err() {
-            tracing::warn!("what became of some writes was unknown at the end");
+            tracing::warn!("the outcome of some writes was unknown at shutdown");
         }
     }
 
@@ -214,7 +214,7 @@ impl Replicas {
                 }
             };
             tracing::warn!(%group, %why, "the replica cannot be opened yet");
-            let note = format!("cannot be opened yet: {why}; check the disk; it is tried again");
+            let note = format!("cannot be opened yet: {why}; check the disk; retrying");
             self.absent().insert(group.shard, note);
             if tokio::time::timeout(pause, self.ctx.until_unlisted(group, me)).await.is_ok() {
                 self.absent().remove(&group.shard);
@@ -300,7 +300,7 @@ impl Replicas {
         let content = match snapshots.open(&self.snapshot_queue).await? {
             Found::Content(content) => *content,
             Found::Missing => {
-                tracing::error!(%group, "no snapshot can be read and the log before is gone");
+                tracing::error!(%group, "no snapshot is readable and the earlier log is gone");
                 let why = "its snapshots cannot be read; one is being fetched from a peer";
                 self.absent().insert(group.shard, why.into());
                 return Ok(None);

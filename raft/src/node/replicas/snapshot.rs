@@ -22,7 +22,7 @@ pub enum SnapshotFailure {
         shard: ShardId,
     },
     /// So many are asked for already that this one was not begun.
-    #[error("snapshots of shard {shard} are asked for faster than they are taken")]
+    #[error("snapshots of shard {shard} are requested faster than they are taken")]
     Overloaded {
         /// The shard.
         shard: ShardId,
@@ -36,16 +36,13 @@ pub enum SnapshotFailure {
         why: String,
     },
     /// It was not begun by the deadline. It will be.
-    #[error(
-        "the snapshot of shard {shard} waits for its turn, for the shards of a node build theirs \
-         one after another; it will be taken"
-    )]
+    #[error("the snapshot of shard {shard} is queued behind other shards; it will be taken")]
     Waiting {
         /// The shard.
         shard: ShardId,
     },
     /// It was not done by the deadline. It goes on.
-    #[error("the snapshot of shard {shard} takes longer; it goes on")]
+    #[error("the snapshot of shard {shard} is still running")]
     Unfinished {
         /// The shard.
         shard: ShardId,

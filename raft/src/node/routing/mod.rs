@@ -43,7 +43,7 @@ impl Router {
         if self.wait_for_map(version, deadline).await {
             return Ok(());
         }
-        Err(format!("version {version} of the map has not come here yet"))
+        Err(format!("version {version} of the map has not reached this node yet"))
     }
 
     /// Changes the map and waits for the local table. Returns the version, and whether it changed.

@@ -130,15 +130,16 @@ impl Monitor {
 impl Event {
     fn log(&self) {
         match self {
-            Self::PeerLost(peer, why) => tracing::warn!(%peer, why, "a node is lost"),
+            Self::PeerLost(peer, why) => tracing::warn!(%peer, why, "a node is unreachable"),
             Self::PeerBack(peer) => tracing::info!(%peer, "a node is back"),
             Self::MajorityLost(shards) => tracing::warn!(
                 %shards,
-                "the majority is lost: these take neither writes nor linearizable reads here"
+                "the majority is lost: these shards serve no writes or linearizable reads here"
             ),
             Self::MajorityBack(shards) => tracing::info!(%shards, "the majority is back"),
             Self::DiskFull => tracing::warn!(
-                "the disk is full: writes are refused here, and others lead as far as they can; make room"
+                "the disk is full: this node refuses writes and gives up leadership where it can; \
+                 free some space"
             ),
             Self::DiskHasRoom => tracing::info!("the disk has room again"),
         }
@@ -183,9 +184,9 @@ pub(crate) async fn warn_of_latency(monitor: Arc<Monitor>) {
                 let [heartbeat, min, max] = long_enough(round_trip);
                 tracing::warn!(
                     peer = %peer.node(),
-                    "{} ms there and back are too long for election_ms_min = {}, and leaders may be \
-                     lost: set heartbeat_ms = {heartbeat}, election_ms_min = {min}, election_ms_max = \
-                     {max} on all nodes",
+                    "a round trip of {} ms is too long for election_ms_min = {}, and leaders may \
+                     be lost: set heartbeat_ms = {heartbeat}, election_ms_min = {min}, \
+                     election_ms_max = {max} on all nodes",
                     round_trip.as_millis(),
                     timers.election_min.as_millis(),
                 );

@@ -59,7 +59,7 @@ impl Node {
             return Some(inner.replicas.no_replica().to_string());
         }
         if !table.is_known() {
-            return Some("it has yet to hear of the cluster's map".into());
+            return Some("it has not received the cluster map yet".into());
         }
         let me = inner.ctx.me();
         let mut records = table.meta().shards().values();
@@ -110,7 +110,7 @@ impl Monitor {
             return Some(format!("shard {id} {why}"));
         }
         let owns = id == ShardId::META || record.epoch <= shard.content().state.epoch();
-        (!owns).then(|| format!("shard {id} has not caught up with its founding"))
+        (!owns).then(|| format!("shard {id} is still bootstrapping"))
     }
 
     /// Returns why the shard has no working leader. Raft does not say: a leader without a quorum
@@ -124,7 +124,7 @@ impl Monitor {
         let node = leader.node();
         let heard = self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago());
         let silent = !within(heard, limits::PEER_SILENCE_MAX);
-        silent.then(|| format!("is led by {node}, which is silent"))
+        silent.then(|| format!("is led by {node}, which is not responding"))
     }
 
     /// Returns the addresses and reachability of all nodes, by id.

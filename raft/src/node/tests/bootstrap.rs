@@ -96,7 +96,7 @@ fn claimed_node_is_not_free_after_its_disk_failed() {
 fn nobody_joins_without_a_claim() {
     with_hosts(1, |hosts, _fabric| async move {
         let error = hosts[0].node.inner.membership.join().await.expect_err("it was never claimed");
-        assert!(error.contains("claimed no more"), "{error}");
+        assert!(error.contains("no longer claimed"), "{error}");
         assert!(hosts[0].node.inner.replicas.get(ShardId::META).is_none());
     });
 }
@@ -144,7 +144,7 @@ fn a_call_that_would_wait_for_another_too_long_changes_nothing() {
         let turn = hosts[0].node.inner.bootstrap.lock().await;
         let error = hosts[0].init(&[0, 1, 2]).await.expect_err("another founds");
         assert!(matches!(error, InitError::NotBegun(_)), "{error}");
-        assert!(error.to_string().contains("this one changed nothing"), "{error}");
+        assert!(error.to_string().contains("this request changed nothing"), "{error}");
         drop(turn);
         hosts[0].init(&[0, 1, 2]).await.expect("all are free");
     });
@@ -402,7 +402,7 @@ fn a_node_under_the_address_of_another_founds_nothing() {
         disk.create_dir_all(Path::new("/data")).expect("there is room");
         let other = start_on(&fabric, 3, disk, &address(1)).await.expect("it starts");
         let error = other.init(&[0, 1, 2]).await.expect_err("host 1 is there");
-        assert!(error.to_string().contains("another node answers there"), "{error}");
+        assert!(error.to_string().contains("another node responds there"), "{error}");
         assert!(error.to_string().contains("nothing was changed"), "{error}");
         assert_eq!(other.node.status().member, None);
         hosts[0].init(&[0, 1, 2]).await.expect("all are free");

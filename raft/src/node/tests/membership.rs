@@ -77,7 +77,7 @@ fn a_cluster_grows_from_three_to_five_and_shrinks_again() {
         }
         assert_eq!(hosts[4].nodes(), BTreeSet::from([2, 4, 5]));
         let told = timeout(PATIENCE, hosts[0].node.failed()).await.expect("it hears that it left");
-        assert!(told.contains("taken off"), "{told}");
+        assert!(told.contains("removed from the cluster"), "{told}");
         for number in 0..60 {
             let found = get(&hosts[3], &format!("key {number}")).await;
             assert!(found.is_some(), "key {number} is lost");
@@ -210,7 +210,7 @@ fn replacement_keeps_the_old_node_when_the_new_one_leaves() {
             }
         });
         let failed = ended.await.expect("it ends").expect("nobody took the place");
-        assert!(failed.contains("went again"), "{failed}");
+        assert!(failed.contains("was removed"), "{failed}");
         hosts[0].execute(&ChangeRequest::Resume).await;
         assert_eq!(hosts[0].nodes(), BTreeSet::from([1, 2, 3, 4]));
         every_shard_serves(&hosts[..4], 6).await;
@@ -237,7 +237,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
             (&ChangeRequest::Remove { node: NodeId(0) }, "there is no node n0"),
             (
                 &ChangeRequest::Replace { node: NodeId(3), peer: address(1) },
-                "m1:7401 is n2 of this cluster",
+                "m1:7401 is already n2 of this cluster",
             ),
         ] {
             let refused = hosts[0].begin(asked).await.expect_err("it makes no sense").to_string();
@@ -266,26 +266,26 @@ fn repeated_change_request_is_idempotent() {
         for (asked, why) in [
             (ChangeRequest::Undrain { node: first }, "n1 is not drained"),
             (ChangeRequest::Resume, "placement is not paused"),
-            (add(1), "m1:7401 is n2 of this cluster already"),
+            (add(1), "m1:7401 is already n2 of this cluster"),
         ] {
             let already = hosts[0].ask_again(&asked).await;
             assert_eq!((already.why.as_str(), already.operation), (why, None), "it never was");
         }
         let replace = ChangeRequest::Replace { node: NodeId(2), peer: address(4) };
         for (asked, before, after) in [
-            (add(3), "n4 at m3:7401 is joining already", "m3:7401 is n4 of this cluster already"),
+            (add(3), "n4 at m3:7401 is already joining", "m3:7401 is already n4 of this cluster"),
             (
                 replace,
-                "n5 at m4:7401 is taking the place of n2 already",
-                "n5 at m4:7401 has taken the place of n2 already",
+                "n5 at m4:7401 is already replacing n2",
+                "n5 at m4:7401 has already replaced n2",
             ),
             (
                 ChangeRequest::Drain { node: first },
-                "n1 is drained already",
-                "n1 is drained already",
+                "n1 is already drained",
+                "n1 is already drained",
             ),
-            (ChangeRequest::Remove { node: first }, "n1 is leaving already", "n1 has left already"),
-            (ChangeRequest::Pause, "placement is paused already", "placement is paused already"),
+            (ChangeRequest::Remove { node: first }, "n1 is already leaving", "n1 has already left"),
+            (ChangeRequest::Pause, "placement is already paused", "placement is already paused"),
         ] {
             let begun = hosts[2].begin(&asked).await.expect("it is the first time");
             // By way of another member, too: each goes by the newest map.
@@ -384,7 +384,7 @@ async fn with_a_full_newcomer(hosts: &[Host]) -> OperationId {
     let progress = hosts[0].node.progress(adding).expect("it has begun");
     assert_eq!(progress.record.ended, None, "it has nothing of its share");
     let waits_for = progress.waits_for.expect("it says so");
-    assert!(waits_for.starts_with("n4 gets no replicas, for its disk"), "{waits_for}");
+    assert!(waits_for.starts_with("n4 gets no replicas because its disk"), "{waits_for}");
     adding
 }
 

@@ -55,7 +55,7 @@ fn a_replica_whose_disk_answers_again_is_opened() {
         let unreadable = Some((ShardId(4), io::ErrorKind::Other));
         with_an_odd_one(&mut hosts, &fabric, Oddity { unreadable, ..Oddity::default() }).await;
         let why = hosts[2].unready_for("shard s4 cannot be opened yet").await;
-        assert!(why.contains("check the disk; it is tried again"), "{why}");
+        assert!(why.contains("check the disk; retrying"), "{why}");
         sleep(Duration::from_secs(5)).await;
         hosts[2].unready_for("shard s4 cannot be opened yet").await;
         hosts[2].unreadable.lock().expect("nobody panics").take();

@@ -199,7 +199,7 @@ impl Route {
             {
                 tracing::error!(
                     replica = %self.to, index = at.index,
-                    "a replica has lost an entry that it had answered for"
+                    "a replica has lost an entry that it had acknowledged"
                 );
                 (self.network.condemn)(self.to.node());
                 return Err(malformed(DecodeError::invalid("a log that went back")));

@@ -101,7 +101,7 @@ struct Request {
 
 /// The log has no room left to wait for a follower.
 #[derive(Debug, thiserror::Error)]
-#[error("{to} lacks entries that the log cannot keep any longer; it will be sent a snapshot")]
+#[error("{to} needs entries that the log can no longer keep; it will be sent a snapshot")]
 struct FollowerTooSlow {
     to: ReplicaId,
 }

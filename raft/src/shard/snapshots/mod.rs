@@ -214,7 +214,7 @@ impl ShardSnapshots {
                 Ok(data) => return Ok(Some(raft_snapshot(data)?)),
                 Err(SnapshotError::Io(error)) => return Err(error),
                 Err(error @ SnapshotError::Damaged { .. }) => {
-                    tracing::error!(%error, "damaged snapshot passed over");
+                    tracing::error!(%error, "skipped a damaged snapshot");
                 }
             }
         }

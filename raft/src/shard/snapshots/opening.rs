@@ -41,7 +41,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The data is unusable by this process; retrying will not help.
-    #[error("what {group} has on disk cannot be used: {source}; nothing was changed; {advice}")]
+    #[error("the stored data of {group} cannot be used: {source}; nothing was changed; {advice}")]
     Unfit {
         /// Whose it is.
         group: GroupId,
@@ -89,7 +89,7 @@ impl ShardSnapshots {
                 }
                 Err(SnapshotError::Io(source)) => return Err(refuse(source)),
                 Err(error @ SnapshotError::Damaged { .. }) => {
-                    tracing::error!(%error, "damaged snapshot removed; an older one may serve");
+                    tracing::error!(%error, "damaged snapshot removed; trying an older one");
                     self.remove(position).await.map_err(refuse)?;
                 }
             }

@@ -72,7 +72,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         if let Err(failure) = self.drop_db() {
             let path = self.path.display();
-            tracing::warn!(%path, ?failure, "a database that nobody needs did not close");
+            tracing::warn!(%path, ?failure, "an unused database did not close");
         }
     }
 }

@@ -344,7 +344,7 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = self.remove() {
             let path = self.0.display();
-            tracing::warn!(%path, %error, "debris of a snapshot stays until the next start");
+            tracing::warn!(%path, %error, "leftover snapshot files stay until the next start");
         }
     }
 }

@@ -187,7 +187,7 @@ fn a_sealed_database_with_the_wrong_content_is_damaged() {
         database.insert(&key, seal_chunk(0, b"two")).unwrap();
         database.insert(MANIFEST, manifest(8)).unwrap();
     });
-    damaged(contents(&snapshots, GROUP, 8), "not those of the manifest");
+    damaged(contents(&snapshots, GROUP, 8), "do not match the manifest");
 }
 
 #[test]

@@ -427,5 +427,5 @@ fn wrong_content_under_right_chunk_hashes_is_found() {
     let [chunk, _] = &files(&disk, Path::new(ROOT))[..] else { panic!("a chunk, a manifest") };
     disk.open(chunk).unwrap().write_at(&manifest::seal_chunk(0, b"two"), 0).unwrap();
     assert_eq!(snapshots.read(GROUP, at(1)).unwrap().chunk(0).unwrap(), b"two"[..]);
-    damaged(contents(&snapshots, GROUP, 1), "not those of the manifest");
+    damaged(contents(&snapshots, GROUP, 1), "do not match the manifest");
 }

@@ -70,7 +70,7 @@ async fn both_ends_report_a_node_with_the_address_of_another() {
         let twin = Spec { announces: Some(address(1)), ..Spec::node(2) };
         let [a, b] = nodes(&fabric, [Spec::node(1), twin]).await;
         sleep(Duration::from_secs(10)).await;
-        let text = "n1 and n2 both announce the address h1:1; ";
+        let text = "n1 and n2 both advertise the address h1:1; ";
         for (node, other) in [(&a, 2), (&b, 1)] {
             assert!(!node.is_connected(other));
             let unreachable = node.transport.peer(NodeId(other)).unwrap().unreachable().unwrap();

@@ -156,12 +156,12 @@ async fn too_much_at_once_is_not_sent() {
             drop(peer.request(Kind::Append, GROUP, body.clone()).unwrap());
         }
         let refused = peer.request(Kind::Append, GROUP, body.clone()).map(drop);
-        assert_eq!(refused, Err(full("bytes on their way", SEND_QUEUE_BYTES_MAX)));
+        assert_eq!(refused, Err(full("bytes in flight", SEND_QUEUE_BYTES_MAX)));
         let [a, _b] = pair(&Fabric::new(77)).await;
         let peer = a.transport.peer(NodeId(2)).unwrap();
         while peer.request(Kind::Append, GROUP, Bytes::new()).is_ok() {}
         let refused = peer.request(Kind::Append, GROUP, Bytes::new()).map(drop);
-        assert_eq!(refused, Err(full("requests without an answer", FRAMES_INFLIGHT_MAX)));
+        assert_eq!(refused, Err(full("pending requests", FRAMES_INFLIGHT_MAX)));
     })
     .await;
 }

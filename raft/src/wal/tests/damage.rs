@@ -190,7 +190,7 @@ fn no_log_under_an_identity_is_refused() {
     let disk = SimDisk::new(18);
     disk.create_dir_all(Path::new(LOG)).expect("there is room");
     let refused = open_again(&disk).map(drop).expect_err("it is gone");
-    assert!(refused.to_string().contains("no segment has a head"), "{refused}");
+    assert!(refused.to_string().contains("no segment has a valid header"), "{refused}");
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl Faults {
     pub(crate) async fn renew_those_who_left(&self) {
         for machine in self.cluster.machines.iter() {
             let Some(why) = machine.failed() else { continue };
-            if !why.contains("taken off the cluster's map") {
+            if !why.contains("removed from the cluster") {
                 self.cluster.problem(format!("m{} failed: {why}", machine.index + 1));
                 continue;
             }

@@ -70,8 +70,8 @@ impl Lines {
 
 fn too_long() -> Box<Problem> {
     let max = limits::IMPORT_LINE_BYTES_MAX;
-    let detail = format!("it has more than {max} bytes; no key and value take as many");
-    refused(413, "too-large", "A line is too long", detail, "one key is one line")
+    let detail = format!("it has more than {max} bytes, too many for any key and value");
+    refused(413, "too-large", "A line is too long", detail, "send one key per line")
 }
 
 /// A parsed line.
@@ -140,7 +140,7 @@ pub(super) fn parse(text: &[u8]) -> Result<ParsedLine, Box<Problem>> {
     match text.trim_ascii_start().first() {
         None => return Ok(ParsedLine::Blank),
         Some(b'{') => {}
-        Some(_) => return Err(bad("it is no JSON object".to_owned())),
+        Some(_) => return Err(bad("it is not a JSON object".to_owned())),
     }
     let line: Line = serde_json::from_slice(text).map_err(|error| bad(error.to_string()))?;
     match line {
@@ -176,7 +176,9 @@ pub(super) fn parse(text: &[u8]) -> Result<ParsedLine, Box<Problem>> {
                     }
                     Content::Items(vec![items])
                 }
-                _ => return Err(bad("it has either a value, or a type and items".to_owned())),
+                _ => {
+                    return Err(bad("it must have either a value, or a type and items".to_owned()));
+                }
             };
             Ok(ParsedLine::Put(Put { key, holds, expiry }))
         }
@@ -196,13 +198,13 @@ fn mark(line: Line) -> Result<ParsedLine, Box<Problem>> {
     if only(Line { end: line.end, ..none() }) {
         return Ok(line.end.map_or(ParsedLine::Blank, ParsedLine::End));
     }
-    Err(bad("it says more than one thing".to_owned()))
+    Err(bad("it has conflicting fields".to_owned()))
 }
 
 /// Rejects a line.
 pub(super) fn bad(detail: String) -> Box<Problem> {
-    let hint = "a line is {\"key\": .., \"value\": ..} as an export writes it; correct it, and send the \
-                lines from this one on with first_line";
+    let hint = "a line is {\"key\": .., \"value\": ..}, as in an export; fix it, and resume from \
+                this line with first_line";
     refused(400, "bad-line", "A line cannot be read", detail, hint)
 }
 
@@ -232,8 +234,8 @@ impl Items {
     ) -> Result<Self, String> {
         let collects = |kind: &Kind| *kind != Kind::String;
         let kind = Kind::named(kind).filter(collects);
-        let kind = kind.ok_or("its type is none of hash, list, set, stream, zset and MBbloom--")?;
-        let bytes = |word: &Word| word.to_bytes().map(Bytes::from).ok_or("an item is no text");
+        let kind = kind.ok_or("its type must be hash, list, set, stream, zset or MBbloom--")?;
+        let bytes = |word: &Word| word.to_bytes().map(Bytes::from).ok_or("an item is not a string");
         let bytes = items.iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
         let is_long = |item: &Bytes| limits::VALUE_BYTES_MAX < item.len();
         if bytes.iter().any(is_long) {
@@ -244,7 +246,7 @@ impl Items {
         }
         let width = if matches!(kind, Kind::Hash | Kind::SortedSet) { 2 } else { 1 };
         if bytes.is_empty() || !bytes.len().is_multiple_of(width) {
-            return Err("its items are none, or lack their last part".to_owned());
+            return Err("its items are empty or incomplete".to_owned());
         }
         let mut words: Vec<Vec<Bytes>> = bytes.chunks(width).map(<[Bytes]>::to_vec).collect();
         if words.iter().any(|item| ITEM_BYTES_MAX < bytes_of(item)) {
@@ -254,12 +256,13 @@ impl Items {
             for item in &mut words {
                 // The command has the score first.
                 item.reverse();
-                float(&item[0]).map_err(|_no_number| format!("{:?} is no score", item[0]))?;
+                float(&item[0])
+                    .map_err(|_no_number| format!("{:?} is not a valid score", item[0]))?;
             }
         }
         let ends = ends.unwrap_or_default();
         if !ends.is_empty() && (kind != Kind::Hash || ends.len() != words.len()) {
-            return Err("fields_expire_at_ms has a number for each field of a hash".to_owned());
+            return Err("fields_expire_at_ms must have one number per hash field".to_owned());
         }
         Ok(Self { kind, words, ends })
     }

@@ -27,7 +27,7 @@ use crate::http::query::{Name, Query};
 use crate::http::{Draining, auth, body, control, list};
 
 mod lines;
-const EXAMPLE: &str = "send what GET /v1/export answers, as application/x-ndjson";
+const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
 /// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -148,7 +148,7 @@ fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
     let media = body::media(headers);
     if !media.eq_ignore_ascii_case(NDJSON) {
         let detail = format!("the Content-Type is {media:?}, not {NDJSON}");
-        return Err(refused(415, "not-ndjson", "The body must be lines of JSON", detail, EXAMPLE));
+        return Err(refused(415, "not-ndjson", "The body must be JSON lines", detail, EXAMPLE));
     }
     list::require_forwarding(headers)?;
     let query = Query::parse(uri, &[Name::FirstLine, Name::IfAbsent, Name::Timeout])?;
@@ -159,7 +159,7 @@ fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
         Some(text) => match text.parse() {
             Ok(line @ 1..=FIRST_LINE_MAX) => line,
             Ok(_) | Err(_) => {
-                let detail = format!("first_line={text} is no number from 1 on");
+                let detail = format!("first_line={text} is not a positive integer");
                 return Err(list::bad_parameter(detail, "first_line=1001"));
             }
         },
@@ -222,7 +222,7 @@ impl Import<'_> {
     fn take(&mut self, line: ParsedLine) -> Result<LineAction, Box<Problem>> {
         let first = self.read == 0;
         if self.done.ended && line != ParsedLine::Blank {
-            return Err(bad("there is more after the end mark".to_owned()));
+            return Err(bad("there is data after the end marker".to_owned()));
         }
         match line {
             ParsedLine::Manifest(manifest) if first => match manifest.unreadable() {
@@ -230,12 +230,12 @@ impl Import<'_> {
                 None => Ok(LineAction::Nothing),
             },
             ParsedLine::Manifest(_) => {
-                Err(bad("a manifest stands on the first line alone".to_owned()))
+                Err(bad("a manifest is allowed only on the first line".to_owned()))
             }
             ParsedLine::End(End { keys }) => {
                 if self.asked.first_line == 1 && keys != self.keys {
                     let came = self.keys;
-                    return Err(bad(format!("it says that there are {keys} keys; {came} came")));
+                    return Err(bad(format!("it declares {keys} keys, but {came} were received")));
                 }
                 self.done.ended = true;
                 Ok(LineAction::Nothing)
@@ -253,7 +253,8 @@ impl Import<'_> {
                     self.last = Some(Last { key, expiry: Expiry::ForEver, result });
                 }
                 let last = self.last.clone().filter(|last| last.key == key);
-                let last = last.ok_or_else(|| bad("the line before it has another key".into()))?;
+                let last =
+                    last.ok_or_else(|| bad("the previous line has a different key".into()))?;
                 Ok(LineAction::More(last, items))
             }
             ParsedLine::Cursor | ParsedLine::Blank => Ok(LineAction::Nothing),
@@ -323,7 +324,7 @@ impl Import<'_> {
         }
         Box::new(Problem {
             code: code::OUTCOME_UNKNOWN.to_owned(),
-            title: "Some lines may have taken effect, and others not".to_owned(),
+            title: "The import may be partly applied".to_owned(),
             status: 504,
             detail: format!(
                 "line {first}: {}; all lines before it are imported, some of {first} to {upto} may \
@@ -333,9 +334,8 @@ impl Import<'_> {
             outcome: Outcome::Unknown,
             retry: Retry::Never,
             hint: Some(format!(
-                "send the lines from {first} on with first_line={first}, if it does no harm that it \
-                 overwrites what others wrote to these keys meanwhile; with if_absent=true it \
-                 overwrites nothing"
+                "resume from line {first} with first_line={first}; this overwrites newer writes to \
+                 those keys unless you add if_absent=true"
             )),
             leader: problem.leader,
             expires_in_ms: None,
@@ -369,11 +369,11 @@ fn stopped(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
     }
     Box::new(Problem {
         code: "import-stopped".to_owned(),
-        title: "The import stopped on its way".to_owned(),
+        title: "The import stopped partway".to_owned(),
         status: 409,
         detail,
         retry: Retry::Never,
-        hint: Some(format!("send the lines from {line} on with first_line={line}")),
+        hint: Some(format!("resume from line {line} with first_line={line}")),
         ..problem
     })
 }
@@ -478,8 +478,9 @@ async fn back_off(error: &RequestError, deadline: Instant) -> bool {
 
 /// The error for input that does not start with a manifest.
 fn no_manifest(detail: &str) -> Box<Problem> {
-    let hint = "send what GET /v1/export answers, or lines like {\"key\": \"a\", \"value\": \"1\"}";
-    refused(400, "bad-manifest", "This is no export that can be imported", detail, hint)
+    let hint =
+        "send the output of GET /v1/export, or lines like {\"key\": \"a\", \"value\": \"1\"}";
+    refused(400, "bad-manifest", "The body is not an importable export", detail, hint)
 }
 
 #[cfg(test)]
@@ -559,27 +560,27 @@ mod tests {
             parse_line(br#"{"key": "a", "type": "zset", "items": ["f", "1.5"], "more": true}"#);
         assert!(matches!(more, Ok(ParsedLine::More(_, _))));
 
-        refused_line(r#"{"key": "a", "type": "heap", "items": ["a"]}"#, "bad-line", "none of hash");
-        refused_line(r#"{"key": "a", "type": "hash", "items": ["a"]}"#, "bad-line", "last part");
-        refused_line(r#"{"key": "a", "type": "list", "items": []}"#, "bad-line", "none");
+        refused_line(r#"{"key": "a", "type": "heap", "items": ["a"]}"#, "bad-line", "must be hash");
+        refused_line(r#"{"key": "a", "type": "hash", "items": ["a"]}"#, "bad-line", "incomplete");
+        refused_line(r#"{"key": "a", "type": "list", "items": []}"#, "bad-line", "empty");
         refused_line(
             r#"{"key": "a", "type": "zset", "items": ["a", "b"]}"#,
             "bad-line",
-            "no score",
+            "not a valid score",
         );
         refused_line(r#"{"key": "a", "type": "set", "value": "a"}"#, "bad-line", "either a value");
         let half = "v".repeat(1 << 20);
         let long = format!(r#"{{"key": "a", "type": "hash", "items": ["{half}", "{half}"]}}"#);
         refused_line(&long, "bad-line", "bytes in all");
         refused_line(r#"{"key": "a", "type": "stream", "items": ["a"]}"#, "bad-line", "not part");
-        refused_line("[]", "bad-line", "no JSON object");
+        refused_line("[]", "bad-line", "not a JSON object");
         refused_line(r#"{"key": "a", "valu"#, "bad-line", "EOF");
         refused_line(r#"{"key": "a", "value": "1", "ttl": "5s"}"#, "bad-line", "ttl");
         refused_line(r#"{"key": "a", "value": "1", "ttl_ms": 0}"#, "bad-line", "ttl_ms");
         refused_line(
             r#"{"key": "a", "value": "1", "end": {"keys": 1}}"#,
             "bad-line",
-            "more than one",
+            "conflicting fields",
         );
         refused_line(r#"{"key": "a"}"#, "bad-value", "value is missing");
         refused_line(r#"{"value": "a"}"#, "bad-key", "key is missing");

@@ -48,7 +48,7 @@ impl Address {
         let url = Url::parse(&url).ok().filter(|url| url.fragment().is_none());
         match &url {
             Some(url) if matches!(url.scheme(), "rediss" | "redis+tls" | "valkeys") => {
-                let what = "an import speaks no TLS to Redis".to_owned();
+                let what = "importing from Redis over TLS is not supported".to_owned();
                 let advice =
                     "redis-cli --tls -h HOST --rdb dump.rdb, then steadfast import dump.rdb";
                 Err(CommandError::Usage { what, advice: advice.to_owned() })
@@ -95,7 +95,7 @@ impl Address {
 
 fn unreadable() -> CommandError {
     // What was typed may hold a password.
-    let what = "--from names no Redis server".to_owned();
+    let what = "--from is not a Redis URL".to_owned();
     let advice = "--from redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DATABASE or unix:///PATH; write / and \
                   @ in a password as %2F and %40, or put it into REDISCLI_AUTH";
     CommandError::Usage { what, advice: advice.to_owned() }
@@ -128,7 +128,7 @@ impl Connection {
                 stream.into()
             }
             Place::Port(at) => {
-                let mut stream = Err(io::Error::other("its name leads nowhere"));
+                let mut stream = Err(io::Error::other("its host name does not resolve"));
                 for at in at.to_socket_addrs()? {
                     stream = TcpStream::connect_timeout(&at, CONNECT_TIMEOUT);
                     if stream.is_ok() {
@@ -206,13 +206,13 @@ pub(super) fn push(commands: &mut Vec<u8>, words: &[&[u8]]) {
 }
 
 fn strange() -> io::Error {
-    io::Error::other("what answers there is no Redis server")
+    io::Error::other("it is not a Redis server")
 }
 
 /// Turns a would-block error into a timeout.
 fn late(error: io::Error) -> io::Error {
     if error.kind() == ErrorKind::WouldBlock {
-        return io::Error::other(format!("it was silent for {} s", ANSWER_TIMEOUT.as_secs()));
+        return io::Error::other(format!("it did not respond for {} s", ANSWER_TIMEOUT.as_secs()));
     }
     error
 }

@@ -102,7 +102,7 @@ impl Entry {
             }
             Content::Other(name) => return Err(format!("of type {name}")),
             Content::Refused(said) => {
-                return Err(format!("that the server does not show ({said})"));
+                return Err(format!("that the server does not return ({said})"));
             }
         };
         let first = lines.first_mut().ok_or("without items")?;
@@ -151,7 +151,7 @@ impl Dump {
                 Err(error) => {
                     let at = rdb.read();
                     self.broken = Some(if error.kind() == ErrorKind::UnexpectedEof {
-                        format!("it is cut after {at} bytes")
+                        format!("it is truncated after {at} bytes")
                     } else {
                         format!("{error} (byte {at})")
                     });

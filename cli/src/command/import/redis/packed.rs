@@ -95,7 +95,7 @@ impl<R: Read> Packed<R> {
             }
             0x80 => Length::Bytes(u32::from_be_bytes(self.array()?).into()),
             0x81 => Length::Bytes(u64::from_be_bytes(self.array()?)),
-            0x82..=0xbf => return Err(corrupt("no number begins like this")),
+            0x82..=0xbf => return Err(corrupt("invalid number encoding")),
             0xc0..=0xff => Length::Packed(six_bits),
         })
     }
@@ -103,7 +103,7 @@ impl<R: Read> Packed<R> {
     pub(super) fn number(&mut self) -> io::Result<u64> {
         match self.length()? {
             Length::Bytes(number) => Ok(number),
-            Length::Packed(_) => Err(corrupt("a string is where a number should be")),
+            Length::Packed(_) => Err(corrupt("expected a number, found a string")),
         }
     }
 
@@ -147,7 +147,7 @@ impl<R: Read> Packed<R> {
                 let packed = if len < packed { None } else { Some(self.bytes(packed)?) };
                 let unpacked =
                     packed.and_then(|packed| unpack(&packed, usize::try_from(len).ok()?));
-                unpacked.map(Text::whole).ok_or_else(|| corrupt("a packed string is broken"))
+                unpacked.map(Text::whole).ok_or_else(|| corrupt("a compressed string is corrupt"))
             }
             Length::Packed(_) => Err(unknown_packing()),
         }
@@ -170,7 +170,7 @@ impl<R: Read> Packed<R> {
 }
 
 fn unknown_packing() -> io::Error {
-    corrupt("a string is packed in an unknown way")
+    corrupt("unknown string encoding")
 }
 
 /// Decompresses LZF to this length. Each step is a literal run or a back-reference.

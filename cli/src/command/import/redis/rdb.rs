@@ -99,7 +99,7 @@ impl Rdb {
         let is_valkey = head.starts_with(b"VALKEY");
         let digits = str::from_utf8(&head[if is_valkey { 6 } else { 5 }..]).ok();
         let version = digits.and_then(|digits| digits.parse().ok());
-        let version = version.ok_or_else(|| corrupt("its version is no number"))?;
+        let version = version.ok_or_else(|| corrupt("its version is not a number"))?;
         Ok(Self { input, is_valkey, version, database: 0, is_base: false })
     }
 
@@ -131,9 +131,7 @@ impl Rdb {
                 0xf0.. => match mark_parts(mark, self.is_valkey) {
                     Some(parts) => self.pass(parts)?,
                     None => {
-                        return Err(corrupt(&format!(
-                            "it has a mark {mark}, which is unknown here"
-                        )));
+                        return Err(corrupt(&format!("it has the unknown opcode {mark}")));
                     }
                 },
                 kind => return self.entry(kind, expiry).map(Some),
@@ -154,9 +152,8 @@ impl Rdb {
                 self.pass(&[Text])?;
                 Content::Unfit("in the hash encoding of Redis 2.4".to_owned())
             }
-            _ => collection::read(&mut self.input, kind, self.is_valkey)?.ok_or_else(|| {
-                corrupt(&format!("it has a value of type {kind}, which is unknown here"))
-            })?,
+            _ => collection::read(&mut self.input, kind, self.is_valkey)?
+                .ok_or_else(|| corrupt(&format!("it has a value of the unknown type {kind}")))?,
         };
         Ok(Entry { database: self.database, key, held, expiry })
     }
@@ -175,7 +172,7 @@ impl Rdb {
                     3 => Bytes(4),
                     4 => Bytes(8),
                     5 => Text,
-                    _ => return Err(corrupt("a module's value is broken")),
+                    _ => return Err(corrupt("a module value is corrupt")),
                 };
                 self.pass(&[piece])?;
             },
@@ -189,9 +186,7 @@ impl Rdb {
             return Err(corrupt("its checksum does not match: it is damaged"));
         }
         if self.is_base || self.input.read(&mut [0])? != 0 {
-            return Err(corrupt(
-                "it begins an append-only file, and lacks what was written after it",
-            ));
+            return Err(corrupt("it is the base of an append-only file, and lacks later writes"));
         }
         Ok(())
     }

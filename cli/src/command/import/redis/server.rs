@@ -320,7 +320,7 @@ fn log_in(connection: &mut Connection, address: &Address) -> Result<(), CommandE
         push(&mut command, &words);
         let answer = connection.send(&command).and_then(|()| connection.answer());
         if let Answer::Refused(said) = answer.map_err(|error| failed(&address.name, &error))? {
-            let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE; redis-cli's REDISCLI_AUTH counts, too";
+            let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE, or set REDISCLI_AUTH";
             let what = format!("{} refuses this: {said}", address.name);
             return Err(CommandError::Usage { what, advice: advice.to_owned() });
         }
@@ -344,10 +344,10 @@ fn refused(said: &str) -> Content {
 }
 
 fn unexpected(command: &str) -> io::Error {
-    io::Error::other(format!("it does not answer {command} as Redis does"))
+    io::Error::other(format!("unexpected reply to {command}"))
 }
 
 fn failed(name: &str, error: &io::Error) -> CommandError {
     let what = format!("{name}: {error}");
-    CommandError::Usage { what, advice: "see whether redis-cli reaches it from here".to_owned() }
+    CommandError::Usage { what, advice: "check that redis-cli can reach it from here".to_owned() }
 }

@@ -104,7 +104,7 @@ fn module_types_are_skipped() {
 fn truncated_or_corrupt_rdb_is_reported() {
     let broken = |file: &[u8]| read(file).broken.unwrap_or_default();
     let end = LARGE.len();
-    assert_eq!(broken(&LARGE[..end - 1]), format!("it is cut after {} bytes", end - 1));
+    assert_eq!(broken(&LARGE[..end - 1]), format!("it is truncated after {} bytes", end - 1));
     (9..end).step_by(7).for_each(|end| assert_ne!(broken(&LARGE[..end]), "", "{end}"));
     let mut damaged = SMALL.to_vec();
     let at = damaged.windows(5).position(|it| it == b"hello").expect("a value");
@@ -120,7 +120,7 @@ fn truncated_or_corrupt_rdb_is_reported() {
         &b"\0\x01k\x81\x7f\xff\xff\xff\xff\xff\xff\xffv"[..],
         b"\0\x01k\xc3\x04\x80\xff\xff\xff\xffv",
     ] {
-        assert!(broken(&[&b"REDIS0011"[..], huge].concat()).contains("cut"));
+        assert!(broken(&[&b"REDIS0011"[..], huge].concat()).contains("truncated"));
     }
 }
 
@@ -387,7 +387,7 @@ fn a_server_is_read_page_by_page_and_again_from_a_page_on() {
         "left out 3 keys of database 2",
         "left out 1 key of type ReJSON-RL: h",
         "left out 1 key of type MBbloom--: l",
-        "left out 1 key that the server does not show (NOPERM): denied",
+        "left out 1 key that the server does not return (NOPERM): denied",
         "left out 1 key whose value has more than 1048576 bytes: big",
     ];
     assert_eq!(said.lines().collect::<Vec<_>>(), expected);

@@ -288,7 +288,10 @@ fn what_would_leave_a_shard_short_is_refused_and_says_why() {
     cluster.up.reachable.remove(&NodeId(2));
     let plan = cluster.ask(Request::Remove { node: NodeId(3) }).expect("it is there");
     let why = &plan.blocked[0].why;
-    assert!(why.contains("no majority of") && why.contains("start what is down first"), "{why}");
+    assert!(
+        why.contains("no majority of") && why.contains("start the nodes that are down first"),
+        "{why}"
+    );
 }
 
 #[test]
@@ -375,15 +378,15 @@ fn a_drain_warns_of_who_is_missing_already() {
     let lost = cluster.map.shards().values().skip(1).filter(|it| both(&it.replicas)).count();
     assert!((1..6).contains(&lost), "{lost}");
     let expected =
-        format!("n1 cannot be reached; if n2 stops as well, {lost} of 7 shards do not serve");
+        format!("n1 cannot be reached; if n2 stops as well, {lost} of 7 shards are unavailable");
     assert_eq!(drain(&cluster, 2), [expected]);
     let mut cluster = Cluster::new(3, 6);
     cluster.up.reachable.remove(&NodeId(1));
-    let expected = "n1 cannot be reached; if n2 stops as well, no shard serves";
+    let expected = "n1 cannot be reached; if n2 stops as well, no shard is available";
     assert_eq!(drain(&cluster, 2), [expected]);
     let mut cluster = Cluster::new(3, 6);
     assert!(cluster.ask(Request::Drain { node: NodeId(1) }).is_some());
-    let expected = "n1 is drained, too: stop one at a time, or no shard serves";
+    let expected = "n1 is drained, too: stop one at a time, or no shard is available";
     assert_eq!(drain(&cluster, 2), [expected]);
 }
 
