@@ -10,6 +10,8 @@ use super::{Running, raised};
 const DEPTH_MAX: usize = 128;
 /// A sparse array may have this length, or twice its item count. Gaps are `null`.
 const SPARSE_PLACES: usize = 10;
+/// Bytes of a string that are written between checks of the limits.
+const PIECE_BYTES: usize = 4 << 10;
 
 pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
@@ -50,7 +52,7 @@ impl Writer<'_> {
             value if value.is_null() => self.out.extend(b"null"),
             Value::Boolean(flag) => self.out.extend(flag.to_string().bytes()),
             Value::Integer(_) | Value::Number(_) => self.put_number(value)?,
-            Value::String(text) => self.put_text(&text.as_bytes()),
+            Value::String(text) => self.put_text(&text.as_bytes())?,
             Value::Table(_) if depth == DEPTH_MAX => {
                 let why = format!("Cannot serialise, excessive nesting ({})", depth + 1);
                 return Err(raised(self.lua, &why));
@@ -80,7 +82,7 @@ impl Writer<'_> {
             let (name, value) = pair?;
             self.put_comma(0 < place);
             match &name {
-                Value::String(name) => self.put_text(&name.as_bytes()),
+                Value::String(name) => self.put_text(&name.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
                     self.out.push(b'"');
                     self.put_number(&name)?;
@@ -113,8 +115,18 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn put_text(&mut self, text: &[u8]) {
+    fn put_text(&mut self, text: &[u8]) -> mlua::Result<()> {
         self.out.push(b'"');
+        // Escapes make a string up to six times as long.
+        for piece in text.chunks(PIECE_BYTES) {
+            self.put_escaped(piece);
+            self.running.check_limits(self.out.len())?;
+        }
+        self.out.push(b'"');
+        Ok(())
+    }
+
+    fn put_escaped(&mut self, text: &[u8]) {
         for byte in text {
             match byte {
                 b'"' | b'\\' | b'/' => self.out.extend([b'\\', *byte]),
@@ -127,7 +139,6 @@ impl Writer<'_> {
                 _ => self.out.push(*byte),
             }
         }
-        self.out.push(b'"');
     }
 }
 
@@ -326,5 +337,28 @@ impl Reader<'_> {
         let second = unit(self.at + 6).filter(|second| (0xdc00..0xe000).contains(second))?;
         self.at += 12;
         char::from_u32(0x1_0000 + ((first - 0xd800) << 10) + (second - 0xdc00))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::{Budget, Interpreter};
+    use super::*;
+    use crate::limits::SCRIPT_MEMORY_BYTES_MAX;
+
+    #[test]
+    fn json_stops_within_a_string_at_the_memory_limit() {
+        let Interpreter { lua, running, .. } = &Interpreter::new().expect("Lua starts");
+        running.budget.set(Budget::new(Duration::from_secs(3_600)));
+        let text = Value::String(lua.create_string(vec![0_u8; 1 << 20]).expect("it fits"));
+        let as_name = lua.create_table().expect("it fits");
+        as_name.raw_set(text.clone(), true).expect("it fits");
+        for value in [text, Value::Table(as_name)] {
+            let mut writer = Writer { lua, running, out: vec![0; SCRIPT_MEMORY_BYTES_MAX - 100] };
+            assert!(matches!(writer.put(&value, 0), Err(mlua::Error::MemoryError(_))));
+            assert!(writer.out.len() < SCRIPT_MEMORY_BYTES_MAX + 6 * PIECE_BYTES);
+        }
     }
 }
