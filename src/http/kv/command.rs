@@ -104,8 +104,10 @@ pub(super) fn word(output: &Output) -> Result<Word, Box<Problem>> {
             return Err(refused(409, "command-failed", "Nothing was changed", why.clone(), hint));
         }
         Output::Error(why) => {
-            let title = "The script answered with an error";
-            let hint = "what the script wrote before stands";
+            // From a script or a full Bloom filter. `not_applied` would invite a retry, and released clients cannot
+            // parse a third outcome.
+            let title = "The command ran and returned an error";
+            let hint = "anything it wrote before the error is kept";
             let problem = refused(409, "command-failed", title, why.clone(), hint);
             return Err(Box::new(Problem { outcome: Outcome::Unknown, ..*problem }));
         }
@@ -118,11 +120,13 @@ mod tests {
 
     /// `unknown` tells the client to read before retrying.
     #[test]
-    fn only_script_errors_have_an_unknown_outcome() {
+    fn errors_that_keep_writes_have_an_unknown_outcome() {
         let outcome = |output| word(&output).expect_err("it is an error").outcome;
         let why = || "ERR a".to_owned();
         assert_eq!(outcome(Output::Failed(why())), Outcome::NotApplied);
         assert_eq!(outcome(Output::Error(why())), Outcome::Unknown);
         assert_eq!(outcome(Output::List(vec![Output::Error(why())])), Outcome::Unknown);
+        let problem = word(&Output::Error(why())).expect_err("it is an error");
+        assert_eq!(problem.title, "The command ran and returned an error");
     }
 }

@@ -197,8 +197,8 @@ pub(in crate::http) const CODES: &[Code] = &[
     code(
         "command-failed",
         &[409],
-        "the key's value does not allow the command, and nothing changed; or a script returned an \
-         error",
+        "the key's value does not allow the command, and nothing changed; or a script or Bloom \
+         filter returned an error and kept its writes",
         "see `detail`; `[\"TYPE\", \"KEY\"]` shows the key's type",
     ),
     code(
