@@ -1,11 +1,12 @@
 //! A sequential parser for a call's arguments.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::number::float;
+use super::number::{float, long_float};
 use super::{Failure, Operation};
 use crate::types::{Key, LogTime, Value};
 
@@ -59,6 +60,9 @@ pub enum Moment {
 
 /// Longest TTL: its deadline still fits in 64 bits for some centuries.
 const FARTHEST_MS: i64 = i64::MAX - (1 << 44);
+
+/// Most bytes of a client's word that an error repeats.
+pub const ECHOED_BYTES_MAX: usize = 128;
 
 /// Milliseconds of a second.
 pub const SECOND: i64 = 1_000;
@@ -182,6 +186,37 @@ impl<'a> Args<'a> {
         integer(self.bytes()?).ok_or_else(|| NOT_AN_INTEGER.into())
     }
 
+    /// Takes the whole number that the option just read needs.
+    pub fn option_integer(&mut self) -> Result<i64, Failure> {
+        self.expect_for_option(1)?;
+        self.integer()
+    }
+
+    /// Checks that the option just read has its arguments.
+    pub fn expect_for_option(&self, count: usize) -> Result<(), Failure> {
+        if self.left() < count { Err(SYNTAX_ERROR.into()) } else { Ok(()) }
+    }
+
+    /// Checks that at most so many optional arguments remain.
+    pub fn expect_at_most(&self, count: usize) -> Result<(), Failure> {
+        if count < self.left() { Err(SYNTAX_ERROR.into()) } else { Ok(()) }
+    }
+
+    /// Takes one of these subcommands, each given with its synopsis, and checks its arity.
+    pub fn subcommand(&mut self, known: &[(&'static str, &str)]) -> Result<&'static str, Failure> {
+        let (name, word) = (self.operation.name, self.bytes()?);
+        let is = |what: &str| word.eq_ignore_ascii_case(what.as_bytes());
+        match known.iter().find(|(what, _)| is(what)) {
+            Some((what, synopsis)) if Arity::of(synopsis).allows(self.left()) => Ok(what),
+            None if !is("HELP") => Err(unknown_subcommand(name, word)),
+            // Help would name no key, so no shard could give it.
+            None if self.left() == 0 => {
+                Err(Failure(format!("ERR usage: {name} {}", self.operation.words).into()))
+            }
+            Some(_) | None => Err(wrong_number_for(name, word)),
+        }
+    }
+
     /// Takes a time in units of `unit_ms` milliseconds.
     pub fn moment(&mut self, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Moment, Failure> {
         let moment = self.integer()?.checked_mul(unit_ms).map(of);
@@ -191,9 +226,7 @@ impl<'a> Args<'a> {
 
     /// Takes the value of the time option just read, which must be in the future.
     pub fn option_moment(&mut self, option: &str) -> Result<Moment, Failure> {
-        if self.left() == 0 {
-            return Err(SYNTAX_ERROR.into());
-        }
+        self.expect_for_option(1)?;
         let moment = match option {
             "EX" => self.moment(SECOND, Moment::In),
             "PX" => self.moment(MILLISECOND, Moment::In),
@@ -247,14 +280,53 @@ pub const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 
 /// Parses a blocking timeout in seconds. 0 means no timeout.
 pub fn wait_timeout(text: &[u8]) -> Result<Duration, Failure> {
-    let seconds = float(text).or(Err("ERR timeout is not a float or out of range"))?;
-    if seconds < 0.0 {
-        return Err("ERR timeout is negative".into());
-    }
-    let wait_timeout = Duration::try_from_secs_f64(seconds);
-    let wait_timeout = wait_timeout.or(Err("ERR timeout is out of range"))?;
+    /// From here on, the milliseconds overflow in Redis 7.0, which then finds them negative.
+    const TOO_MANY_SECONDS: f64 = i64::MAX as f64 / 1e3;
+    let seconds = long_float(text).or(Err("ERR timeout is not a float or out of range"))?;
+    let wait_timeout = Duration::try_from_secs_f64(seconds).ok();
+    let wait_timeout = wait_timeout.filter(|_| (0.0..TOO_MANY_SECONDS).contains(&seconds));
+    let wait_timeout = wait_timeout.ok_or("ERR timeout is negative")?;
     // A tiny timeout must not round to none.
-    Ok(if 0.0 < seconds { wait_timeout.max(Duration::from_millis(1)) } else { wait_timeout })
+    let is_none = float(text) == Ok(0.0);
+    Ok(if is_none { wait_timeout } else { wait_timeout.max(Duration::from_millis(1)) })
+}
+
+/// Parses a scan's cursor. As in C, an empty one is 0 and a negative one wraps around.
+pub fn cursor(text: &[u8]) -> Result<u64, Failure> {
+    let unsigned = |text: &[u8]| str::from_utf8(text).ok()?.parse::<u64>().ok();
+    let cursor = match text {
+        [] => Some(0),
+        [b'-', b'0'..=b'9', ..] => unsigned(&text[1..]).map(u64::wrapping_neg),
+        _ => unsigned(text),
+    };
+    cursor.ok_or_else(|| "ERR invalid cursor".into())
+}
+
+/// Checks the number of a database: only 0 exists.
+pub fn database(text: &[u8]) -> Result<(), Failure> {
+    match i32::try_from(integer(text).ok_or(NOT_AN_INTEGER)?) {
+        Ok(0) => Ok(()),
+        Ok(_) => Err("ERR DB index is out of range".into()),
+        Err(_) => {
+            Err("ERR value is out of range, value must between -2147483648 and 2147483647".into())
+        }
+    }
+}
+
+/// Returns a client's word as an error repeats it.
+pub fn echoed(word: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(ECHOED_BYTES_MAX)])
+}
+
+/// Returns the error for a subcommand that the command lacks.
+pub fn unknown_subcommand(name: &str, word: &[u8]) -> Failure {
+    Failure(format!("ERR unknown subcommand '{}'. Try {name} HELP.", echoed(word)).into())
+}
+
+/// Returns the arity error of a subcommand.
+pub fn wrong_number_for(name: &str, word: &[u8]) -> Failure {
+    let both = format!("{name}|{}", echoed(word)).to_ascii_lowercase();
+    Failure(format!("ERR wrong number of arguments for '{both}' command").into())
 }
 
 /// Parses an integer in canonical form only: `+7` and `007` are rejected.

@@ -9,7 +9,7 @@ pub fn sum(a: &[u8], b: &[u8]) -> Result<String, Failure> {
     if let (Some(a), Some(b)) = (Decimal::parse(a), Decimal::parse(b)) {
         return Ok(a.plus(b).to_string());
     }
-    let sum = float(a)? + float(b)?;
+    let sum = long_float(a)? + long_float(b)?;
     if sum.is_finite() {
         Ok(sum.to_string())
     } else {
@@ -58,10 +58,62 @@ impl fmt::Display for Decimal {
     }
 }
 
-/// Reads a number that may have a fraction, or be infinite.
+const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+
+/// Reads a number that may have a fraction, or be infinite. It must not round to zero or infinity.
 pub fn float(text: &[u8]) -> Result<f64, Failure> {
-    let number = str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
-    number.filter(|number| !number.is_nan()).ok_or_else(|| "ERR value is not a valid float".into())
+    let number = nearest(text).filter(|number| !is_lost(text, *number));
+    number.ok_or_else(|| NOT_A_FLOAT.into())
+}
+
+/// Reads a number for which Redis uses a `long double`. It may round to zero or infinity if it fits one of those.
+pub fn long_float(text: &[u8]) -> Result<f64, Failure> {
+    let scaled = |by: i64| -> Option<f64> {
+        let text = str::from_utf8(text).ok()?;
+        let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let exponent = exponent.parse::<i64>().ok()?.checked_add(by)?;
+        format!("{digits}e{exponent}").parse().ok().map(f64::abs)
+    };
+    let fits = || {
+        scaled(-4_932).is_some_and(|it| it < 1.189_731_495)
+            && scaled(4_951).is_some_and(|it| 1.823 < it)
+    };
+    let number = nearest(text).filter(|number| !is_lost(text, *number) || fits());
+    number.ok_or_else(|| NOT_A_FLOAT.into())
+}
+
+/// Reads a decimal or hexadecimal number as the nearest `f64`, which may be zero or infinite.
+pub fn nearest(text: &[u8]) -> Option<f64> {
+    let text = str::from_utf8(text).ok()?;
+    let number = text.parse::<f64>().ok().or_else(|| hexadecimal(text));
+    number.filter(|number| !number.is_nan())
+}
+
+/// Whether the text is neither zero nor infinite, but rounds to this number, which is.
+fn is_lost(text: &[u8], number: f64) -> bool {
+    if number != 0.0 && number.is_finite() {
+        return false;
+    }
+    let text = text.to_ascii_lowercase();
+    let exponent = if text.contains(&b'x') { b'p' } else { b'e' };
+    let mut digits = text.iter().take_while(|byte| **byte != exponent);
+    !text.contains(&b'i') && digits.any(|byte| byte.is_ascii_hexdigit() && *byte != b'0')
+}
+
+/// Reads C's notation, such as `0x1.8p3`, with up to 32 significant digits.
+fn hexadecimal(text: &str) -> Option<f64> {
+    let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
+    let text = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let text = text.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
+    let (digits, exponent) = text.split_once(['p', 'P']).unwrap_or((text, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let digits = [whole, fraction].concat();
+    let units = u128::from_str_radix(&digits, 16).ok().filter(|_| !digits.starts_with('+'))?;
+    let exponent =
+        i64::from(exponent.parse::<i32>().ok()?) - 4 * i64::try_from(fraction.len()).ok()?;
+    // In two steps, because one power of two may not fit where the product does.
+    let power = |of: i64| f64::from_bits((of.clamp(-1_022, 1_023) + 1_023).unsigned_abs() << 52);
+    Some(sign * units as f64 * power(exponent / 2) * power(exponent - exponent / 2))
 }
 
 /// Formats a number with the fewest digits that identify it.
@@ -80,6 +132,32 @@ pub fn shown(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The values are those of Redis 7.0.15.
+    #[test]
+    fn floats_are_read_as_redis_reads_them() {
+        for (text, number) in [
+            ("-Infinity", f64::NEG_INFINITY),
+            ("0e999", 0.0),
+            ("3e-324", 5e-324),
+            ("0x10", 16.0),
+            ("-0X.8", -0.5),
+            ("0x1.8p1", 3.0),
+            ("0x0p99999", 0.0),
+            ("0x1p-1074", 5e-324),
+            ("0x1.00000000000008p0", 1.0),
+            ("0x1.000000000000081p0", 1.0 + f64::EPSILON),
+        ] {
+            assert_eq!(float(text.as_bytes()), Ok(number), "{text}");
+        }
+        let out_of_range = ["1e400", "-1e400", "1e-400", "2e-324", "0x1p1024", "0x1p-1075"];
+        for text in out_of_range.into_iter().chain(["", " 1", "nan", "0x", "0x1p", "0x+1"]) {
+            assert_eq!(float(text.as_bytes()), Err(NOT_A_FLOAT.into()), "{text}");
+        }
+        let texts = ["1e4932", "1e-4940", "1.2e4932", "1e-5000"];
+        let read = texts.map(|text| long_float(text.as_bytes()).ok());
+        assert_eq!(read, [Some(f64::INFINITY), Some(0.0), None, None]);
+    }
 
     #[test]
     fn numbers_are_shown_as_redis_shows_them() {

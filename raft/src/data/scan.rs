@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::args::{Args, SYNTAX_ERROR};
+use super::args::{Args, SYNTAX_ERROR, cursor};
 use super::context::VisitBudget;
 use super::hash::Seen;
 use super::keyspace::View;
@@ -27,9 +27,7 @@ struct Asked {
 
 impl Asked {
     fn parse(args: &mut Args<'_>) -> Result<Self, Failure> {
-        let (key, cursor) = (args.key()?, args.bytes()?);
-        let cursor = str::from_utf8(cursor).ok().and_then(|cursor| cursor.parse().ok());
-        let cursor = cursor.ok_or("ERR invalid cursor")?;
+        let (key, cursor) = (args.key()?, cursor(args.bytes()?)?);
         let (mut pattern, mut count) = (None, 10);
         while let Some(option) = args.option() {
             match option.as_str() {
@@ -116,12 +114,16 @@ pub fn random(
 ) -> Result<Read, Failure> {
     let key = args.key()?;
     let count = if 0 < args.left() { Some(args.integer()?) } else { None };
+    if count == Some(i64::MIN) {
+        return Err("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807".into());
+    }
+    args.expect_at_most(1)?;
     let with_values = match args.option() {
         None => false,
         Some(word) if word == option => true,
         Some(_) => return Err(SYNTAX_ERROR.into()),
     };
-    if count.is_some_and(|count| count < -i64::MAX / if with_values { 2 } else { 1 }) {
+    if with_values && count.is_some_and(|count| i64::MAX / 2 < count.abs()) {
         return Err("ERR value is out of range".into());
     }
     Ok(Box::new(move |view| {

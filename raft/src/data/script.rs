@@ -62,7 +62,10 @@ const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 /// Validates such a call's arguments.
 fn check(args: &mut Args<'_>) -> Result<(), Failure> {
     args.bytes()?;
-    let count = integer(args.bytes()?).ok_or(NOT_AN_INTEGER)?;
+    let count = integer(args.bytes()?).ok_or_else(|| {
+        let is_function = args.name().starts_with("fcall");
+        if is_function { "ERR Bad number of keys provided" } else { NOT_AN_INTEGER }
+    })?;
     let count = usize::try_from(count).or(Err("ERR Number of keys can't be negative"))?;
     if args.left() < count {
         return Err("ERR Number of keys can't be greater than number of args".into());

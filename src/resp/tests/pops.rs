@@ -200,7 +200,7 @@ fn only_what_fits_is_taken() {
             .await;
         let expected = "-ERR wrong number of arguments for 'blpop' command \
                         -ERR timeout is not a float or out of range -ERR timeout is negative \
-                        -ERR timeout is out of range -ERR numkeys should be greater than 0 \
+                        -ERR timeout is negative -ERR numkeys should be greater than 0 \
                         -CROSSSLOT Keys in request don't hash to the same slot";
         assert_eq!(refused, expected);
     });

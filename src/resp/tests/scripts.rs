@@ -59,6 +59,7 @@ fn functions_are_loaded_called_and_deleted() {
             (&format!("FUNCTION LOAD REPLACE {LIBRARY}"), "$8 counters"),
             ("FCALL add 1 n 5\r\nFCALL ADD 1 n 2", ":5 :7"),
             ("FCALL add 1 n x", "on @user_script:2."),
+            ("FCALL add x n", "-ERR Bad number of keys provided"),
             ("FCALL peek 1 n 1", "-ERR Write commands are not allowed"),
             ("FCALL_RO add 1 n 1", "-ERR Can not execute a script with write flag"),
             ("FCALL \"return 1\" 0", "-ERR Function not found"),

@@ -3,7 +3,7 @@
 use super::Hash;
 use crate::command::call::Output;
 use crate::data::args::{Args, integer};
-use crate::data::number::{float, sum};
+use crate::data::number::{long_float, sum};
 use crate::data::sequence::Item;
 use crate::data::{Failure, Keys, Operation, Run, Write};
 use crate::types::Value;
@@ -98,14 +98,14 @@ pub const HINCRBYFLOAT: Operation = Operation {
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.value()?);
-        if float(by.as_bytes())?.is_infinite() {
+        if long_float(by.as_bytes())?.is_infinite() {
             return Err("ERR value is NaN or Infinity".into());
         }
         Ok(Box::new(move |edit| {
             let now = edit.now();
             let sum = edit.update(&key, |hash: &mut Hash| {
                 let before = hash.get(field.as_bytes(), now).map_or(&b"0"[..], Item::bytes);
-                float(before).map_err(|_no_number| "ERR hash value is not a float")?;
+                long_float(before).map_err(|_no_number| "ERR hash value is not a float")?;
                 let sum = sum(before, by.as_bytes())?;
                 hash.keep(field.as_bytes(), sum.as_bytes(), now);
                 Ok(sum)

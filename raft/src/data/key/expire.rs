@@ -1,7 +1,7 @@
 //! `EXPIRE` and its family: setting a key's deadline.
 
 use crate::command::call::Output;
-use crate::data::args::{Args, MILLISECOND, Moment, SECOND};
+use crate::data::args::{Args, MILLISECOND, Moment, SECOND, echoed};
 use crate::data::keyspace::Edit;
 use crate::data::{Failure, Keys, Operation, Run, Write};
 use crate::types::{Key, LogTime};
@@ -68,14 +68,15 @@ impl Only {
 
     fn parse(args: &mut Args<'_>) -> Result<Self, Failure> {
         let mut only = Self::default();
-        while let Some(option) = args.option() {
-            match option.as_str() {
+        while 0 < args.left() {
+            let option = echoed(args.bytes()?);
+            match option.to_ascii_uppercase().as_str() {
                 "NX" if only.some != Some(true) => only.some = Some(false),
                 "XX" if only.some != Some(false) => only.some = Some(true),
                 "NX" | "XX" => return Err(NX_ALONE.into()),
                 "GT" => only.later = true,
                 "LT" => only.earlier = true,
-                other => return Err(Failure(format!("ERR Unsupported option {other}").into())),
+                _ => return Err(Failure(format!("ERR Unsupported option {option}").into())),
             }
         }
         if only.some == Some(false) && (only.later || only.earlier) {

@@ -23,17 +23,17 @@ pub const OBJECT: Operation = Operation {
     summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
     keys: Keys::SECOND,
     run: Run::Read(|args| {
-        let what = args.option().ok_or_else(|| args.wrong_number())?;
+        let what =
+            args.subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
         let key = args.key()?;
-        match what.as_str() {
+        match what {
             "ENCODING" => {}
             "REFCOUNT" => {
                 return Ok(Box::new(move |view| {
                     Ok(view.get(&key).map_or(Output::Nil, |_| Output::Integer(1)))
                 }));
             }
-            "IDLETIME" | "FREQ" => return Err("ERR reads are not kept count of".into()),
-            _ => return Err(SYNTAX_ERROR.into()),
+            _idletime_or_freq => return Err("ERR reads are not kept count of".into()),
         }
         Ok(Box::new(move |view| {
             let Some(stored) = view.get(&key) else { return Ok(Output::Nil) };
@@ -49,12 +49,12 @@ pub const MEMORY: Operation = Operation {
     summary: "Returns the memory usage of a key in bytes.",
     keys: Keys::SECOND,
     run: Run::Read(|args| {
-        let what = args.option().ok_or_else(|| args.wrong_number())?;
+        args.subcommand(&[("USAGE", "key [SAMPLES count]")])?;
         let key = args.key()?;
-        match (what.as_str(), args.option().as_deref()) {
-            ("USAGE", None) => {}
-            ("USAGE", Some("SAMPLES")) => drop(args.integer()?),
-            _ => return Err(SYNTAX_ERROR.into()),
+        while let Some(option) = args.option() {
+            if option != "SAMPLES" || args.option_integer()? < 0 {
+                return Err(SYNTAX_ERROR.into());
+            }
         }
         Ok(Box::new(move |view| {
             let bytes = view.get(&key).map(|it| i64::try_from(counted_bytes(it)).expect("bounded"));

@@ -1,7 +1,7 @@
 //! Moving and copying what is under a key. Both keys are in one slot.
 
 use crate::command::call::Output;
-use crate::data::args::SYNTAX_ERROR;
+use crate::data::args::{SYNTAX_ERROR, database};
 use crate::data::keyspace::Edit;
 use crate::data::{Failure, Keys, Operation, Run};
 use crate::types::Key;
@@ -42,8 +42,7 @@ pub const COPY: Operation = Operation {
         while let Some(option) = args.option() {
             match &*option {
                 "REPLACE" => replace = true,
-                "DB" if args.integer()? == 0 => {}
-                "DB" => return Err("ERR DB index is out of range".into()),
+                "DB" if 0 < args.left() => database(args.bytes()?)?,
                 _ => return Err(SYNTAX_ERROR.into()),
             }
         }

@@ -68,7 +68,9 @@ pub const SPOP: Operation = Operation {
     summary: "Removes and returns random members of a set.",
     keys: Keys::FIRST,
     run: Run::Write(|args| {
-        let (key, count) = (args.key()?, args.count()?);
+        let key = args.key()?;
+        args.expect_at_most(1)?;
+        let count = args.count()?;
         Ok(Box::new(move |edit| {
             let (mut rng, visits, mut room) = (edit.seeded_random(), edit.visits(), edit.room());
             let Some(set) = edit.find::<Set>(&key)? else {

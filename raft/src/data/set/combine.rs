@@ -71,7 +71,9 @@ pub const SINTERCARD: Operation = Operation {
     summary: "Returns the size of the intersection of sets, up to a limit.",
     keys: Keys::COUNTED,
     run: Run::Read(|args| {
-        let (keys, limit) = keys_and_limit(args)?;
+        let too_few = "ERR Number of keys can't be greater than number of args";
+        let none = "ERR numkeys should be greater than 0";
+        let (keys, limit) = (args.counted_keys(none, none.into(), too_few)?, limit(args)?);
         Ok(Box::new(move |view| {
             let sets = sets(&keys, |key| view.find(key))?;
             Ok(Output::count(common(&sets, view.visits())?.len().min(limit)))
@@ -79,11 +81,8 @@ pub const SINTERCARD: Operation = Operation {
     }),
 };
 
-/// Parses the arguments of `SINTERCARD` and similar commands.
-pub fn keys_and_limit(args: &mut Args<'_>) -> Result<(Vec<Key>, usize), Failure> {
-    let too_few = "ERR Number of keys can't be greater than number of args";
-    let none = "ERR numkeys should be greater than 0";
-    let keys = args.counted_keys(none, none.into(), too_few)?;
+/// Parses the options of `SINTERCARD` and `ZINTERCARD`.
+pub fn limit(args: &mut Args<'_>) -> Result<usize, Failure> {
     let mut limit = 0;
     while let Some(option) = args.option() {
         if option != "LIMIT" || args.left() == 0 {
@@ -92,7 +91,7 @@ pub fn keys_and_limit(args: &mut Args<'_>) -> Result<(Vec<Key>, usize), Failure>
         let parsed = integer(args.bytes()?).and_then(|limit| usize::try_from(limit).ok());
         limit = parsed.ok_or("ERR LIMIT can't be negative")?;
     }
-    Ok((keys, if limit == 0 { usize::MAX } else { limit }))
+    Ok(if limit == 0 { usize::MAX } else { limit })
 }
 
 /// Combines several sets, some of which may be missing. Yields each member once.

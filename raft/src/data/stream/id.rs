@@ -114,10 +114,9 @@ impl Id {
     }
 }
 
-/// Parses a number of digits only.
+/// Parses a part of an id. As in C, spaces and a plus may come first.
 pub fn whole(text: &[u8]) -> Option<u64> {
-    let digits = str::from_utf8(text).ok()?;
-    if text.iter().all(u8::is_ascii_digit) { digits.parse().ok() } else { None }
+    str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()
 }
 
 impl fmt::Display for Id {

@@ -20,9 +20,13 @@ pub const XINFO: Operation = Operation {
     summary: "Describes a stream, its groups, or a group's consumers.",
     keys: Keys::SECOND,
     run: Run::Read(|args| {
-        let what = args.option().ok_or_else(|| args.wrong_number())?;
+        let what = args.subcommand(&[
+            ("STREAM", "key [option ...]"),
+            ("GROUPS", "key"),
+            ("CONSUMERS", "key group"),
+        ])?;
         let key = args.key()?;
-        match what.as_str() {
+        match what {
             "STREAM" => {
                 let full = full(args)?;
                 Ok(Box::new(move |view| {
@@ -40,7 +44,7 @@ pub const XINFO: Operation = Operation {
                 let groups = groups.map(|(name, it)| room.take(group(stream, name, it), INSTEAD));
                 Ok(Output::List(groups.collect::<Result<_, _>>()?))
             })),
-            "CONSUMERS" => {
+            _consumers => {
                 let group = name(args)?;
                 Ok(Box::new(move |view| {
                     let (stream, mut room) = (view.find::<Stream>(&key)?, view.room());
@@ -53,7 +57,6 @@ pub const XINFO: Operation = Operation {
                     Ok(Output::List(consumers.collect::<Result<_, _>>()?))
                 }))
             }
-            _ => Err(Failure(format!("ERR unknown subcommand '{what}'. Try XINFO HELP.").into())),
         }
     }),
 };

@@ -18,12 +18,15 @@ pub const XGROUP: Operation = Operation {
     summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",
     keys: Keys::SECOND,
     run: Run::Write(|args| {
-        let what = args.option().ok_or_else(|| args.wrong_number())?;
-        if args.left() == 0 {
-            return Err(args.wrong_number());
-        }
+        let what = args.subcommand(&[
+            ("CREATE", "key group id [option ...]"),
+            ("SETID", "key group id [option ...]"),
+            ("DESTROY", "key group"),
+            ("CREATECONSUMER", "key group consumer"),
+            ("DELCONSUMER", "key group consumer"),
+        ])?;
         let (key, group) = (args.key()?, name(args)?);
-        match what.as_str() {
+        match what {
             "CREATE" => create(args, key, group),
             "SETID" => set_id(args, key, group),
             "DESTROY" => Ok(destroy(key, group)),
@@ -42,7 +45,7 @@ pub const XGROUP: Operation = Operation {
                     })
                 }))
             }
-            "DELCONSUMER" => {
+            _delconsumer => {
                 let consumer = name(args)?;
                 Ok(Box::new(move |edit| {
                     let visits = edit.visits();
@@ -53,14 +56,9 @@ pub const XGROUP: Operation = Operation {
                     })
                 }))
             }
-            _ => Err(unknown(&what)),
         }
     }),
 };
-
-fn unknown(what: &str) -> Failure {
-    Failure(format!("ERR unknown subcommand '{what}'. Try XGROUP HELP.").into())
-}
 
 /// Fails unless the stream exists.
 fn expect(stream: Option<&Stream>) -> Result<&Stream, Failure> {

@@ -2,7 +2,7 @@
 
 use super::{extended, replace};
 use crate::command::call::Output;
-use crate::data::args::{Args, SYNTAX_ERROR};
+use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::stored::Plain;
 use crate::data::{Failure, Keys, Operation, Run};
 use crate::limits;
@@ -85,6 +85,7 @@ fn steps(args: &mut Args<'_>) -> Result<Vec<Step>, Failure> {
     while let Some(option) = args.option() {
         let what: fn(i64) -> What = match option.as_str() {
             "OVERFLOW" => {
+                args.expect_for_option(1)?;
                 overflow = match args.option().as_deref() {
                     Some("WRAP") => Overflow::Wrap,
                     Some("SAT") => Overflow::Saturate,
@@ -94,6 +95,7 @@ fn steps(args: &mut Args<'_>) -> Result<Vec<Step>, Failure> {
                 continue;
             }
             "GET" => {
+                args.expect_for_option(2)?;
                 steps.push(Step { field: Field::parse(args)?, what: What::Get, overflow });
                 continue;
             }
@@ -101,6 +103,7 @@ fn steps(args: &mut Args<'_>) -> Result<Vec<Step>, Failure> {
             "INCRBY" => What::Add,
             _ => return Err(SYNTAX_ERROR.into()),
         };
+        args.expect_for_option(3)?;
         let field = Field::parse(args)?;
         steps.push(Step { field, what: what(args.integer()?), overflow });
     }
@@ -115,7 +118,7 @@ impl Field {
             [b'u', width @ ..] => (false, width),
             _ => return Err(bad_type.into()),
         };
-        let bits = str::from_utf8(width).ok().and_then(|width| width.parse().ok());
+        let bits = integer(width).and_then(|bits| u32::try_from(bits).ok());
         let widest = if signed { 64 } else { 63 };
         let bits: u32 = bits.filter(|bits| (1..=widest).contains(bits)).ok_or(bad_type)?;
         // After a #, the offset is in units of this width.
@@ -123,7 +126,7 @@ impl Field {
             [b'#', rest @ ..] => (rest, bits as usize),
             text => (text, 1),
         };
-        let offset = str::from_utf8(text).ok().and_then(|text| text.parse::<usize>().ok());
+        let offset = integer(text).and_then(|offset| usize::try_from(offset).ok());
         let offset = offset.and_then(|offset| offset.checked_mul(unit));
         let offset = offset.filter(|offset| offset / 8 < limits::VALUE_BYTES_MAX);
         let offset = offset.ok_or("ERR bit offset is not an integer or out of range")?;

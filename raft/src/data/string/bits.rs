@@ -36,7 +36,7 @@ pub const SETBIT: Operation = Operation {
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, at) = (args.key()?, offset(args)?);
-        let bit = bit(args, "ERR bit is not an integer or out of range")?;
+        let bit = bit(args)?;
         Ok(Box::new(move |edit| {
             let mut bytes = extended(edit, &key, at / 8 + 1)?;
             let before = is_set(&bytes, at);
@@ -63,6 +63,7 @@ pub const BITCOUNT: Operation = Operation {
         if args.left() == 1 {
             return Err(SYNTAX_ERROR.into());
         }
+        args.expect_at_most(3)?;
         let part = if 0 < args.left() {
             let (start, end) = (args.integer()?, args.integer()?);
             Some((start, end, unit(args)?))
@@ -89,7 +90,12 @@ pub const BITPOS: Operation = Operation {
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
-        let wanted = bit(args, "ERR The bit argument must be 1 or 0.")?;
+        let wanted = match args.integer()? {
+            0 => false,
+            1 => true,
+            _ => return Err("ERR The bit argument must be 1 or 0.".into()),
+        };
+        args.expect_at_most(3)?;
         let start = if 0 < args.left() { args.integer()? } else { 0 };
         let end = if 0 < args.left() { Some(args.integer()?) } else { None };
         let unit = unit(args)?;
@@ -152,11 +158,11 @@ fn offset(args: &mut Args<'_>) -> Result<usize, Failure> {
     offset.filter(|at| at / 8 < limits::VALUE_BYTES_MAX).ok_or_else(|| BAD_OFFSET.into())
 }
 
-fn bit(args: &mut Args<'_>, otherwise: &'static str) -> Result<bool, Failure> {
+fn bit(args: &mut Args<'_>) -> Result<bool, Failure> {
     match &args.bytes()?[..] {
         b"0" => Ok(false),
         b"1" => Ok(true),
-        _ => Err(otherwise.into()),
+        _ => Err("ERR bit is not an integer or out of range".into()),
     }
 }
 

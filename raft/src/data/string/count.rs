@@ -3,7 +3,7 @@
 use super::replace;
 use crate::command::call::Output;
 use crate::data::args::{NOT_AN_INTEGER, integer};
-use crate::data::number::{float, sum};
+use crate::data::number::{long_float, sum};
 use crate::data::stored::Plain;
 use crate::data::{Keys, Operation, Run, Write};
 use crate::types::Key;
@@ -55,7 +55,7 @@ pub const INCRBYFLOAT: Operation = Operation {
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.bytes()?.clone());
-        float(&by)?;
+        long_float(&by)?;
         Ok(Box::new(move |edit| {
             let before = edit.string(&key)?.map_or(&b"0"[..], Plain::value_bytes);
             let text = sum(before, &by)?.into_bytes();

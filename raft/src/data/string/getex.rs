@@ -21,6 +21,7 @@ pub const GETEX: Operation = Operation {
             }
             Some(_) => return Err(SYNTAX_ERROR.into()),
         };
+        args.expect_at_most(0)?;
         Ok(Box::new(move |edit| {
             let Some(stored) = edit.string(&key)? else { return Ok(Output::Nil) };
             let (value, before) = (stored.value().into_bytes(), stored.deadline());

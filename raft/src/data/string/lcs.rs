@@ -21,7 +21,7 @@ pub const LCS: Operation = Operation {
             match option.as_str() {
                 "LEN" => len_alone = true,
                 "IDX" => places = true,
-                "MINMATCHLEN" => shortest = usize::try_from(args.integer()?).unwrap_or(0),
+                "MINMATCHLEN" => shortest = usize::try_from(args.option_integer()?).unwrap_or(0),
                 "WITHMATCHLEN" => with_len = true,
                 _ => return Err(SYNTAX_ERROR.into()),
             }

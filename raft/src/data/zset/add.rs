@@ -78,6 +78,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
     }
     let (mut only, mut changes_count, mut adds) = (Only::default(), false, false);
     let first = loop {
+        args.expect_for_option(1)?;
         let word = args.value()?;
         match word.as_bytes().to_ascii_uppercase().as_slice() {
             b"NX" if only.exists == Some(true) => return Err(XX_AND_NX.into()),

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::SortedSet;
 use crate::data::Failure;
-use crate::data::number::float;
+use crate::data::number::nearest;
 
 /// A range bound.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +21,9 @@ pub fn score(text: &[u8]) -> Result<Bound<f64>, Failure> {
         [b'(', rest @ ..] => (rest, false),
         _ => (text, true),
     };
-    let at = float(text).map_err(|_no_number| "ERR min or max is not a float")?;
+    // Redis is lenient here: it skips leading spaces, takes nothing for 0, and lets numbers overflow.
+    let at = if text.is_empty() { Some(0.0) } else { nearest(text.trim_ascii_start()) };
+    let at = at.ok_or("ERR min or max is not a float")?;
     Ok(Bound { at, is_included })
 }
 

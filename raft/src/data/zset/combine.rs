@@ -10,7 +10,7 @@ use crate::data::context::VisitBudget;
 use crate::data::map::Map;
 use crate::data::number::float;
 use crate::data::set::Set;
-use crate::data::set::combine::keys_and_limit;
+use crate::data::set::combine::limit;
 use crate::data::stored::{Stored, Typed};
 use crate::data::{Failure, Keys, Operation, Read, Run, WRONG_TYPE, Write};
 use crate::types::Key;
@@ -76,7 +76,7 @@ pub const ZINTERCARD: Operation = Operation {
     summary: "Returns the size of the intersection of sorted sets, up to a limit.",
     keys: Keys::COUNTED,
     run: Run::Read(|args| {
-        let (keys, limit) = keys_and_limit(args)?;
+        let (keys, limit) = (keys(args)?, limit(args)?);
         let asked = Asked::of(keys, How::All);
         Ok(Box::new(move |view| {
             let members = asked.scores(|key| view.get(key), view.visits())?;
@@ -84,6 +84,11 @@ pub const ZINTERCARD: Operation = Operation {
         }))
     }),
 };
+
+fn keys(args: &mut Args<'_>) -> Result<Vec<Key>, Failure> {
+    let none = format!("ERR at least 1 input key is needed for '{}' command", args.name());
+    args.counted_keys(NOT_AN_INTEGER, Failure(none.into()), SYNTAX_ERROR)
+}
 
 /// Which members are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,10 +116,7 @@ impl Asked {
     }
 
     fn parse(args: &mut Args<'_>, how: How, stores: bool) -> Result<Self, Failure> {
-        let name = args.name();
-        let none = format!("ERR at least 1 input key is needed for '{name}' command");
-        let keys = args.counted_keys(NOT_AN_INTEGER, Failure(none.into()), SYNTAX_ERROR)?;
-        let mut asked = Self::of(keys, how);
+        let mut asked = Self::of(keys(args)?, how);
         while let Some(option) = args.option() {
             match option.as_str() {
                 "WITHSCORES" if !stores => asked.with_scores = true,

@@ -76,7 +76,9 @@ enum End {
 }
 
 fn pop(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
-    let (key, count) = (args.key()?, args.count()?);
+    let key = args.key()?;
+    args.expect_at_most(1)?;
+    let count = args.count()?;
     Ok(Box::new(move |edit| {
         if edit.find::<SortedSet>(&key)?.is_none() {
             return Ok(Output::List(Vec::new()));

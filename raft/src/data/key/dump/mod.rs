@@ -88,7 +88,14 @@ pub const RESTORE: Operation = Operation {
                 "REPLACE" => replace = true,
                 "ABSTTL" => absolute = true,
                 // Hints for eviction; ignored here.
-                "IDLETIME" | "FREQ" => drop(args.integer()?),
+                "IDLETIME" => {
+                    let seconds = u64::try_from(args.option_integer()?);
+                    seconds.or(Err("ERR Invalid IDLETIME value, must be >= 0"))?;
+                }
+                "FREQ" => {
+                    let frequency = u8::try_from(args.option_integer()?);
+                    frequency.or(Err("ERR Invalid FREQ value, must be >= 0 and <= 255"))?;
+                }
                 _ => return Err(SYNTAX_ERROR.into()),
             }
         }
