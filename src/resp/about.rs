@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::command::eviction::Policy;
-use steadfast_raft::data::args::Arity;
+use steadfast_raft::data::args::{
+    Arity, ECHOED_BYTES_MAX, echoed, integer, unknown_subcommand, wrong_number_for,
+};
 use steadfast_raft::data::pattern::matches;
 use steadfast_raft::data::{Failure, Keys, OPERATIONS, Operation};
 use steadfast_raft::limits;
@@ -19,8 +21,23 @@ pub(super) const SYNTAX_ERROR: &str = "ERR syntax error";
 /// The Redis version that we report: clients use it to choose their commands.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
-/// How many bytes of an unknown command and its arguments an error echoes.
-const REPEATED_BYTES_MAX: usize = 128;
+/// Subcommands whose handlers give a vague error only if the arity is wrong.
+const COUNTED: [(&str, &str); 7] = [
+    ("ACL", "DELUSER DRYRUN GETUSER LIST SAVE SETUSER USERS WHOAMI"),
+    ("CLIENT", "GETNAME GETREDIR ID INFO SETINFO SETNAME"),
+    ("COMMAND", "COUNT GETKEYS"),
+    ("CONFIG", "GET RESETSTAT"),
+    ("FUNCTION", "DELETE KILL LOAD STATS"),
+    ("LATENCY", "DOCTOR GRAPH HISTORY LATEST"),
+    ("SLOWLOG", "LEN RESET"),
+];
+/// Those with one optional argument, for which Redis words the error differently.
+const OPTIONAL: [(&str, &str); 4] = [
+    ("ACL", "CAT GENPASS LOG"),
+    ("FUNCTION", "FLUSH"),
+    ("PUBSUB", "CHANNELS SHARDCHANNELS"),
+    ("SLOWLOG", "GET"),
+];
 
 /// A data operation or a connection command.
 #[derive(Clone, Copy, Debug)]
@@ -120,6 +137,9 @@ pub(super) fn command(words: &[Bytes]) -> Result<Output, Failure> {
         }
         (b"GETKEYS", [name, words @ ..]) => {
             let (_, operation) = Operation::named(name).ok_or("ERR Invalid command specified")?;
+            if operation.keys != Keys::NONE && !Arity::of(operation.words).allows(words.len()) {
+                return Err("ERR Invalid number of arguments specified for command".into());
+            }
             let keys: Vec<_> = operation.keys(words).cloned().map(Output::Bytes).collect();
             if keys.is_empty() {
                 return Err("ERR The command has no key arguments".into());
@@ -147,26 +167,27 @@ pub(super) fn is_subscribe_only(port: &Port, words: &[Bytes]) -> Failure {
 
 /// Returns the error for a command that has no handler.
 pub(super) fn unanswered(port: &Port, words: &[Bytes]) -> Failure {
-    let shown =
-        |word: &Bytes| word[..word.len().min(REPEATED_BYTES_MAX)].escape_ascii().to_string();
-    let name = shown(&words[0]);
+    let name = echoed(&words[0]);
+    if name.eq_ignore_ascii_case("AUTH") && 1 < words.len() {
+        return SYNTAX_ERROR.into();
+    }
+    if ConnectionCommand::named(&words[0]).is_some() {
+        let name = name.to_ascii_lowercase();
+        return Failure(format!("ERR wrong number of arguments for '{name}' command").into());
+    }
     if Operation::named(&words[0]).is_some() {
         let parsed = port.node.parse(&words[0], words[1..].to_vec());
         return parsed.err().unwrap_or_else(|| SYNTAX_ERROR.into());
     }
-    if Command::named(&words[0]).is_some() {
-        let name = name.to_ascii_lowercase();
-        return Failure(format!("ERR wrong number of arguments for '{name}' command").into());
-    }
-    let mut why = format!("ERR unknown command '{name}', with args beginning with: ");
-    let end = why.len() + REPEATED_BYTES_MAX;
+    let mut args = String::new();
     for word in &words[1..] {
-        if end < why.len() {
+        let room = ECHOED_BYTES_MAX.saturating_sub(args.len());
+        if room == 0 {
             break;
         }
-        why.extend(["'", &shown(word), "' "]);
+        args.extend(["'", &*echoed(&word[..word.len().min(room)]), "' "]);
     }
-    Failure(why.into())
+    Failure(format!("ERR unknown command '{name}', with args beginning with: {args}").into())
 }
 
 /// Answers `HELP` of a command with subcommands, and refuses a subcommand that it lacks.
@@ -182,9 +203,26 @@ pub(super) fn subcommand(name: &str, word: &[u8]) -> Option<Result<Output, Failu
         return Some(Ok(Output::List(lines.map(|it| Output::Status(it.into())).collect())));
     }
     let is_known = own.subcommands().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
-    let word = word[..word.len().min(REPEATED_BYTES_MAX)].escape_ascii();
-    let why = || Failure(format!("ERR unknown subcommand '{word}'. Try {name} HELP.").into());
-    (!is_known).then(|| Err(why()))
+    let is_in = |table: &[(&str, &str)]| {
+        let mut listed = table.iter().filter(|it| it.0 == name).flat_map(|it| it.1.split(' '));
+        listed.any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+    };
+    if !is_known {
+        Some(Err(unknown_subcommand(name, word)))
+    } else if is_in(&COUNTED) {
+        Some(Err(wrong_number_for(name, word)))
+    } else {
+        is_in(&OPTIONAL).then(|| Err(too_many_for(name, word)))
+    }
+}
+
+/// Returns the error for a subcommand with more than its optional arguments.
+pub(super) fn too_many_for(name: &str, word: &[u8]) -> Failure {
+    let word = echoed(word);
+    let why = format!(
+        "ERR unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP."
+    );
+    Failure(why.into())
 }
 
 /// Answers `CONFIG`.
@@ -192,6 +230,8 @@ pub(super) async fn config(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
     match (what.to_ascii_uppercase().as_slice(), words) {
         (b"GET", patterns @ [_, ..]) => Ok(settings(port, patterns)),
         (b"SET", [_, _, ..]) if words.len().is_multiple_of(2) => configure(port, words).await,
+        (b"SET", [] | [_]) => Err(wrong_number_for("CONFIG", what)),
+        (b"SET", _) => Err(SYNTAX_ERROR.into()),
         (b"RESETSTAT", []) => {
             port.stats().reset();
             Ok(Output::Done)
@@ -203,9 +243,6 @@ pub(super) async fn config(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
 /// Changes all of these settings, or none.
 async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
     let (pairs, _) = words.as_chunks();
-    let refused = |name: &Bytes, why: &str| {
-        Failure(format!("ERR CONFIG SET failed - '{}': {why}", name.escape_ascii()).into())
-    };
     let (mut policy, mut notify, mut own) = (None, None, Vec::new());
     let mut tried = *port.stats().settings();
     for [name, value] in pairs {
@@ -219,8 +256,8 @@ async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
             notify = Some(parsed.map_err(|error| refused(name, &error.to_string()))?);
             continue;
         }
-        let why = "it is set by the node's own settings, or the value does not fit";
-        tried.set(name, value).ok_or_else(|| refused(name, why))?;
+        let set = integer(value).and_then(|_| tried.set(name, value));
+        set.ok_or_else(|| not_set(port, name, value))?;
         own.push((name, value));
     }
     if let Some(policy) = policy {
@@ -237,6 +274,36 @@ async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
         stats.settings().set(name, value).expect("it has just fitted");
     }
     Ok(Output::Done)
+}
+
+fn refused(name: &[u8], why: &str) -> Failure {
+    let name = echoed(name);
+    Failure(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}").into())
+}
+
+/// Says why a setting of the node cannot take this value.
+fn not_set(port: &Port, name: &Bytes, value: &[u8]) -> Failure {
+    let least = match name.to_ascii_lowercase().as_slice() {
+        b"slowlog-log-slower-than" => -1,
+        b"slowlog-max-len" | b"latency-monitor-threshold" => 0,
+        _ if settings(port, std::slice::from_ref(name)) != Output::Map(Vec::new()) => {
+            return refused(name, "can't set immutable config");
+        }
+        _ => {
+            let why = format!(
+                "ERR Unknown option or number of arguments for CONFIG SET - '{}'",
+                echoed(name)
+            );
+            return Failure(why.into());
+        }
+    };
+    match integer(value) {
+        None => refused(name, "argument couldn't be parsed into an integer"),
+        Some(value) if value < least => {
+            refused(name, &format!("argument must be between {least} and {} inclusive", i64::MAX))
+        }
+        Some(_) => refused(name, "argument is too large"),
+    }
 }
 
 /// Returns the settings that clients rely on.

@@ -9,7 +9,7 @@ use steadfast_raft::command::access::{Grant, User, Users};
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
 use steadfast_raft::data::access::Need;
-use steadfast_raft::data::args::{NOT_AN_INTEGER, integer};
+use steadfast_raft::data::args::{NOT_AN_INTEGER, echoed, integer};
 use steadfast_raft::limits;
 use tokio::time::Instant;
 
@@ -31,18 +31,18 @@ pub(super) async fn answer(
     Ok(match (what.to_ascii_uppercase().as_slice(), words) {
         (b"WHOAMI", []) => login.actor.user.as_deref().map_or(Output::Nil, text),
         (b"CAT", []) => list(groups().into_iter().map(str::to_owned).collect()),
-        (b"CAT", [group]) => {
-            let group = format!("@{}", group.to_ascii_lowercase().escape_ascii());
+        (b"CAT", [asked]) => {
+            let group = format!("@{}", asked.to_ascii_lowercase().escape_ascii());
             let named = permissions::all().filter(|it| it.is_named_by(&group));
             let names: Vec<_> = named.map(|it| it.name.to_ascii_lowercase()).collect();
             if names.is_empty() {
-                return Err("ERR Unknown category".into());
+                return Err(Failure(format!("ERR Unknown category '{}'", echoed(asked)).into()));
             }
             list(names)
         }
         (b"GENPASS", [] | [_]) => {
-            let bits = number(words, 256).ok().filter(|bits| (1..=4_096).contains(bits));
-            let bits = bits.ok_or("ERR ACL GENPASS takes a number of bits from 1 to 4096")?;
+            let bits = Some(number(words, 256)?).filter(|bits| (1..=4_096).contains(bits));
+            let bits = bits.ok_or("ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096")?;
             let digits = secret::random::<512>().map(|byte| format!("{byte:02x}")).concat();
             text(&digits[..bits.div_ceil(4)])
         }
@@ -84,10 +84,13 @@ pub(super) async fn answer(
 /// Says whether a user may run a command.
 fn dry_run(port: &Port, name: &[u8], command: &[Bytes]) -> Result<Output, Failure> {
     let users = known(port)?;
-    let user = users.users.get(&*String::from_utf8_lossy(name)).ok_or("ERR User not found")?;
+    let not_found =
+        |what, word: &[u8]| Failure(format!("ERR {what} '{}' not found", echoed(word)).into());
+    let user = users.users.get(&*String::from_utf8_lossy(name));
+    let user = user.ok_or_else(|| not_found("User", name))?;
     permissions::all()
         .find(|it| command[0].eq_ignore_ascii_case(it.name.as_bytes()))
-        .ok_or("ERR Command not found")?;
+        .ok_or_else(|| not_found("Command", &command[0]))?;
     let rights = users.rights(user);
     Ok(match permissions::check(&rights, command) {
         Err(denied) if !rights.is_admin() => text(&denied.to_string()),
@@ -95,10 +98,10 @@ fn dry_run(port: &Port, name: &[u8], command: &[Bytes]) -> Result<Output, Failur
     })
 }
 
-/// Returns the first word as a number, if there is one.
+/// Returns the first word as a number, if there is one. A negative one counts as 0.
 fn number(words: &[Bytes], default: usize) -> Result<usize, Failure> {
     let Some(word) = words.first() else { return Ok(default) };
-    Ok(integer(word).and_then(|it| usize::try_from(it).ok()).ok_or(NOT_AN_INTEGER)?)
+    Ok(usize::try_from(integer(word).ok_or(NOT_AN_INTEGER)?).unwrap_or(0))
 }
 
 fn groups() -> BTreeSet<&'static str> {

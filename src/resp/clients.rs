@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
-use steadfast_raft::data::args::{NOT_AN_INTEGER, integer};
+use steadfast_raft::data::args::{NOT_AN_INTEGER, integer, wrong_number_for};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::about::SYNTAX_ERROR;
+use super::about::{SYNTAX_ERROR, too_many_for};
 use crate::access::DEFAULT_USER;
 
 /// Interval between scans for slow clients.
@@ -203,7 +203,8 @@ impl Clients {
                 Some(alike.map(|client| client.number).collect())
             }
             [what, numbers @ ..] if what.eq_ignore_ascii_case(b"ID") && !numbers.is_empty() => {
-                let numbers = numbers.iter().map(number).collect::<Option<Vec<_>>>();
+                let numbers = numbers.iter().map(|it| integer(it).map(i64::cast_unsigned));
+                let numbers = numbers.collect::<Option<Vec<_>>>();
                 Some(numbers.ok_or("ERR Invalid client ID")?)
             }
             _ => return Err(SYNTAX_ERROR.into()),
@@ -227,6 +228,9 @@ impl Clients {
 
     /// Answers `CLIENT KILL`, which `me` asks for.
     pub(super) fn kill(&self, words: &[Bytes], me: &Client) -> Result<Output, Failure> {
+        if words.is_empty() {
+            return Err(wrong_number_for("CLIENT", b"KILL"));
+        }
         if let [address] = words {
             let connected = self.connected();
             let found = connected.values().find(|it| it.address.to_string().as_bytes() == address);
@@ -234,7 +238,7 @@ impl Clients {
             return Ok(Output::Done);
         }
         let (filters, rest) = words.as_chunks();
-        if filters.is_empty() || !rest.is_empty() {
+        if !rest.is_empty() {
             return Err(SYNTAX_ERROR.into());
         }
         let mut spares_me = true;
@@ -285,7 +289,8 @@ impl Clients {
                 (of, Output::Failed(why.to_owned()))
             }
             [_, _] => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
-            _ => return Err(SYNTAX_ERROR.into()),
+            [] => return Err(wrong_number_for("CLIENT", b"UNBLOCK")),
+            _ => return Err(too_many_for("CLIENT", b"UNBLOCK")),
         };
         let of = integer(of).ok_or(NOT_AN_INTEGER)?;
         let of = u64::try_from(of).ok().and_then(|of| self.connected().get(&of).cloned());
@@ -412,7 +417,7 @@ impl Client {
 }
 
 fn number(word: &Bytes) -> Option<u64> {
-    str::from_utf8(word).ok()?.parse().ok().filter(|number| 0 < *number)
+    u64::try_from(integer(word)?).ok().filter(|number| 0 < *number)
 }
 
 fn millis(time: Duration) -> u64 {

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::command::library::{Function, Libraries};
 use steadfast_raft::data::Failure;
+use steadfast_raft::data::args::echoed;
 use steadfast_raft::data::pattern::matches;
 use steadfast_raft::limits;
 use tokio::time::Instant;
 
-use super::about::SYNTAX_ERROR;
 use super::port::Port;
 use super::reply::{count, map, text};
 
@@ -16,8 +16,12 @@ use super::reply::{count, map, text};
 pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     match (what.to_ascii_uppercase().as_slice(), words) {
-        (b"LOAD", [code]) => load(port, code, false).await,
-        (b"LOAD", [option, code]) if is(option, "REPLACE") => load(port, code, true).await,
+        (b"LOAD", [options @ .., code]) => match options.iter().find(|it| !is(it, "REPLACE")) {
+            Some(other) => {
+                Err(Failure(format!("ERR Unknown option given: {}", echoed(other)).into()))
+            }
+            None => load(port, code, !options.is_empty()).await,
+        },
         (b"DELETE", [name]) => {
             let name = String::from_utf8_lossy(name);
             edit(port, Output::Done, |all| {
@@ -32,6 +36,7 @@ pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
             })
             .await
         }
+        (b"FLUSH", [_]) => Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into()),
         (b"LIST", options) => list(&port.node.libraries(), options),
         (b"STATS", []) => {
             let all = &port.node.libraries().by_name;
@@ -82,8 +87,10 @@ fn list(all: &Libraries, options: &[Bytes]) -> Result<Output, Failure> {
     while let Some(option) = options.next() {
         match option.to_ascii_uppercase().as_slice() {
             b"WITHCODE" => with_code = true,
-            b"LIBRARYNAME" => pattern = options.next().ok_or(SYNTAX_ERROR)?,
-            _ => return Err(SYNTAX_ERROR.into()),
+            b"LIBRARYNAME" => {
+                pattern = options.next().ok_or("ERR library name argument was not given")?
+            }
+            _ => return Err(Failure(format!("ERR Unknown argument {}", echoed(option)).into())),
         }
     }
     let function = |it: &Function| {

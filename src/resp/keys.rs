@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
+use steadfast_raft::data::args::{self, NOT_AN_INTEGER, integer};
 use steadfast_raft::data::pattern::{literal_prefix, matches};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
@@ -67,8 +68,7 @@ pub(super) async fn scan(
         match option.to_ascii_uppercase().as_slice() {
             b"MATCH" => pattern = Some(&value[..]),
             b"COUNT" => {
-                let number: Option<i64> = str::from_utf8(value).ok().and_then(|it| it.parse().ok());
-                let number = number.ok_or("ERR value is not an integer or out of range")?;
+                let number = integer(value).ok_or(NOT_AN_INTEGER)?;
                 count = u32::try_from(number.min(i64::from(u32::MAX))).unwrap_or(0);
                 if count == 0 {
                     return Err(SYNTAX_ERROR.into());
@@ -92,8 +92,7 @@ pub(super) async fn scan(
 
 /// Returns the key that a cursor stands for.
 fn meant(port: &Port, cursor: &[u8]) -> Result<Bytes, Failure> {
-    let number: Option<u64> = str::from_utf8(cursor).ok().and_then(|it| it.parse().ok());
-    match number.ok_or("ERR invalid cursor")? {
+    match args::cursor(cursor)? {
         0 => Ok(Bytes::new()),
         number => {
             let key = port.cursors().meant(number);

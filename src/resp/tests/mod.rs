@@ -220,6 +220,78 @@ fn bad_arguments_get_the_errors_of_redis() {
     });
 }
 
+/// Sends each command, and expects the reply of Redis 7.0.15.
+fn check_replies(cases: &[(&str, &str)]) {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        for (command, reply) in cases {
+            assert_eq!(client.ask(command).await, *reply, "{command}");
+        }
+    });
+}
+
+#[test]
+fn edge_numbers_get_the_replies_of_redis() {
+    let no_integer = "-ERR value is not an integer or out of range";
+    check_replies(&[
+        ("ZADD z 1e400 a", "-ERR value is not a valid float"),
+        ("ZADD z 0x10 a", ":1"),
+        ("ZINCRBY z 1e-400 a", "-ERR value is not a valid float"),
+        ("ZCOUNT z ( 1e400", ":1"),
+        ("ZUNION 1 z WEIGHTS 1e400", "-ERR weight value is not a float"),
+        ("ZRANDMEMBER z 4611686018427387904 WITHSCORES", "-ERR value is out of range"),
+        ("ZINTERCARD x z", no_integer),
+        ("ZINTERCARD 0 z", "-ERR at least 1 input key is needed for 'zintercard' command"),
+        ("GEORADIUS g 0 0 1e400 KM", "-ERR need numeric radius"),
+        ("INCRBYFLOAT k 1e-400", "$1 0"),
+        ("INCRBYFLOAT k 1e-5000", "-ERR value is not a valid float"),
+        ("BLPOP l 1e-400", "*-1"),
+        ("BLPOP l 9223372036854775807", "-ERR timeout is negative"),
+        ("BLPOP l 1e5000", "-ERR timeout is not a float or out of range"),
+        ("BITPOS k x", no_integer),
+        ("BITFIELD k GET u8 +1", "-ERR bit offset is not an integer or out of range"),
+        ("MEMORY USAGE k SAMPLES -1", "-ERR syntax error"),
+        ("RESTORE r 0 x FREQ 256", "-ERR Invalid FREQ value, must be >= 0 and <= 255"),
+        ("RESTORE r 0 x IDLETIME -1", "-ERR Invalid IDLETIME value, must be >= 0"),
+        ("XADD x +1 f v", "$3 1-0"),
+        ("SSCAN s -1", "*2 $1 0 *0"),
+        ("SCAN 0 COUNT 01", no_integer),
+        ("ACL GENPASS 1e400", no_integer),
+        ("CLIENT KILL ID +1", "-ERR client-id should be greater than 0"),
+        (
+            "CONFIG SET slowlog-max-len 01",
+            "-ERR CONFIG SET failed (possibly related to argument 'slowlog-max-len') - argument couldn't be parsed into an integer",
+        ),
+    ]);
+}
+
+#[test]
+fn wrong_words_get_the_errors_of_redis() {
+    let syntax = "-ERR syntax error";
+    check_replies(&[
+        ("BITCOUNT k 0 1 BIT x", syntax),
+        ("BITFIELD k GET u8", syntax),
+        ("COPY a b DB", syntax),
+        ("GETEX k EX 1 x", syntax),
+        ("SPOP s 1 x", syntax),
+        ("ZADD z XX CH", syntax),
+        ("AUTH a b c", syntax),
+        ("EXPIRE k 1 Nope", "-ERR Unsupported option Nope"),
+        ("XINFO Nope k", "-ERR unknown subcommand 'Nope'. Try XINFO HELP."),
+        ("XINFO GROUPS k x", "-ERR wrong number of arguments for 'xinfo|groups' command"),
+        ("XGROUP CREATE k g", "-ERR wrong number of arguments for 'xgroup|create' command"),
+        ("CLIENT ID x", "-ERR wrong number of arguments for 'client|id' command"),
+        ("RANDOMKEY x", "-ERR wrong number of arguments for 'randomkey' command"),
+        (
+            "SLOWLOG GET 1 2",
+            "-ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.",
+        ),
+        ("CONFIG SET nope 1", "-ERR Unknown option or number of arguments for CONFIG SET - 'nope'"),
+        ("FUNCTION LIST Nope", "-ERR Unknown argument Nope"),
+        ("nope a\\b", "-ERR unknown command 'nope', with args beginning with: 'a\\b'"),
+    ]);
+}
+
 #[test]
 fn a_bad_argument_fails_alone_in_a_transaction() {
     with_port(1, async |port| {

@@ -112,9 +112,9 @@ impl Node {
                 let exists = |hash: &Bytes| Output::Integer(known.find(hash).is_some().into());
                 Ok(Output::List(hashes.iter().map(exists).collect()))
             }
-            (b"FLUSH", [] | [_]) => {
+            (b"FLUSH", _) => {
                 let how = words.first().map(|how| how.to_ascii_uppercase());
-                if !matches!(how.as_deref(), None | Some(b"SYNC" | b"ASYNC")) {
+                if 1 < words.len() || !matches!(how.as_deref(), None | Some(b"SYNC" | b"ASYNC")) {
                     return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
                 }
                 *known = Known::default();
@@ -126,7 +126,7 @@ impl Node {
                 let lines = HELP.iter().map(|line| Output::Status((*line).into()));
                 Ok(Output::List(lines.collect()))
             }
-            (b"LOAD" | b"EXISTS" | b"FLUSH" | b"KILL" | b"HELP", _) => {
+            (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => {
                 let what = what.to_ascii_lowercase();
                 let why = format!(
                     "ERR wrong number of arguments for 'script|{}' command",
