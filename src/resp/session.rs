@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::args::{Arity, NOT_AN_INTEGER, integer};
+use steadfast_raft::data::args::{Arity, NOT_AN_INTEGER, database, integer, wrong_number_for};
 use steadfast_raft::data::wait::Wait;
 use steadfast_raft::data::{Failure, Keys, Operation};
 use steadfast_raft::limits;
@@ -420,9 +420,7 @@ impl Session {
         match (name, rest) {
             ("PING", []) => Ok(Output::Status("PONG".into())),
             ("PING" | "ECHO", [word]) => Ok(Output::Bytes(word.clone())),
-            ("SELECT", [index]) if index == "0" => Ok(Output::Done),
-            ("SELECT", [index]) if integer(index).is_none() => Err(NOT_AN_INTEGER.into()),
-            ("SELECT", [_]) => Err("ERR DB index is out of range".into()),
+            ("SELECT", [index]) => database(index).map(|()| Output::Done),
             ("READONLY", []) => {
                 self.consistency = Consistency::Stale { max_staleness: None, min_applied: None };
                 Ok(Output::Done)
@@ -507,7 +505,7 @@ impl Session {
             [version, rest @ ..] => match &version[..] {
                 b"2" => (Protocol::Resp2, rest),
                 b"3" => (Protocol::Resp3, rest),
-                version if version.iter().all(u8::is_ascii_digit) => {
+                version if integer(version).is_some() => {
                     return Err("NOPROTO unsupported protocol version".into());
                 }
                 _ => {
@@ -588,6 +586,12 @@ impl Session {
             (b"GETREDIR", []) => Ok(Output::Integer(-1)),
             (b"REPLY", [switch]) if switch.eq_ignore_ascii_case(b"ON") => Ok(Output::Done),
             (b"TRACKING", [switch]) if switch.eq_ignore_ascii_case(b"OFF") => Ok(Output::Done),
+            (b"NO-EVICT" | b"REPLY", [_]) | (b"TRACKING", [_, _, ..]) => {
+                Err(about::SYNTAX_ERROR.into())
+            }
+            (b"NO-EVICT" | b"REPLY", _) | (b"TRACKING", []) => {
+                Err(wrong_number_for("CLIENT", what))
+            }
             (what, _) => {
                 let what = what.escape_ascii();
                 let why =
@@ -739,7 +743,7 @@ fn is_flush_mode(options: &[Bytes]) -> bool {
 /// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
 /// here, as for a limit, must abort the transaction instead: its client counts on all of it.
 fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
-    const ALSO_IN_REDIS: [&str; 10] = [
+    const ALSO_IN_REDIS: [&str; 11] = [
         "ERR syntax error",
         "ERR value is not",
         "ERR value is out of range",
@@ -748,6 +752,7 @@ fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
         "ERR timeout is",
         "ERR min or max",
         "ERR Number of keys",
+        "ERR Bad number of keys",
         "ERR Unsupported option",
         "ERR Invalid stream ID",
     ];

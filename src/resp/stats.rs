@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::command::call::{Call, Output};
+use steadfast_raft::data::args::integer;
 use steadfast_raft::data::{Failure, OPERATIONS, Operation};
 
 use super::about::SYNTAX_ERROR;
@@ -190,8 +191,7 @@ impl Stats {
         match (what.to_ascii_uppercase().as_slice(), words) {
             (b"GET", []) => Ok(self.slowest(10)),
             (b"GET", [count]) => {
-                let count: Option<i64> = str::from_utf8(count).ok().and_then(|it| it.parse().ok());
-                let count = count.filter(|count| -1 <= *count);
+                let count = integer(count).filter(|count| -1 <= *count);
                 let count = count.ok_or("ERR count should be greater than or equal to -1")?;
                 Ok(self.slowest(usize::try_from(count).unwrap_or(usize::MAX)))
             }

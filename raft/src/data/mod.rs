@@ -472,8 +472,8 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
         Run::Script(parse) => parse(&mut args),
         Run::Ahead(parse) => parse(&mut args).map(drop),
     };
-    // Redis counts the words before it reads any.
-    let fits = || Arity::of(operation.words).allows(words);
+    // Redis counts the words before it reads any. A subcommand, which precedes the key, has counted its own.
+    let fits = || operation.keys == Keys::SECOND || Arity::of(operation.words).allows(words);
     parsed.map_err(|why| if fits() { why } else { args.wrong_number() })?;
     args.end()?;
     Ok(operation)
