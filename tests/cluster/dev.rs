@@ -353,7 +353,7 @@ fn dev_obeys_keys_and_gives_the_terminal_back() {
     let before = tcgetattr(&terminal.program).expect("a terminal").local_modes;
     let mut dev = Dev::start_with(turn(), &[], terminal.stdin(), &[]);
     let pids = dev.up();
-    dev.says("?  this", 0);
+    dev.says("?  help", 0);
     assert!(terminal.is_taken());
     let mut press = |dev: &mut Dev, key: &str, words: &[&str]| {
         let from = dev.said().0.len();

@@ -29,7 +29,7 @@ use crate::nemesis::{Fault, Shape, Target};
 /// How long a damaged node may take to serve again or to end.
 const DECIDE_MAX: Duration = Duration::from_secs(15);
 /// The messages of a node that refuses its data directory (docs/troubleshooting.md).
-const REFUSALS: [&str; 3] = ["is damaged", "and was durable up to", "no snapshot of"];
+const REFUSALS: [&str; 2] = ["is damaged", "and was durable up to"];
 /// Lines of a node's log that are kept.
 const LINES_MAX: usize = 4;
 

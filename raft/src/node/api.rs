@@ -289,13 +289,13 @@ pub enum Refusal {
         why: String,
     },
     /// The cluster exists, but the shard does not own its slots yet.
-    #[error("shard {shard} is still being founded")]
+    #[error("shard {shard} is still bootstrapping")]
     Founding {
         /// Which one.
         shard: ShardId,
     },
     /// No leader was found, or none confirmed itself, before the deadline.
-    #[error("shard {shard} had no leader that could confirm itself in {waited_ms} ms")]
+    #[error("shard {shard} had no confirmed leader within {waited_ms} ms")]
     NoLeader {
         /// Which one.
         shard: ShardId,
@@ -314,7 +314,7 @@ pub enum Refusal {
     },
     /// The state here has not come as far as the read asks, and did not in time.
     #[error(
-        "shard {shard} has applied {applied} of the {wanted} mutations that are asked for on {node}"
+        "shard {shard} has applied {applied} of the {wanted} requested mutations on {node}"
     )]
     Behind {
         /// Which shard.
@@ -333,7 +333,7 @@ pub enum Refusal {
         bound: Bound,
     },
     /// The log is at its bound until a snapshot frees part of it.
-    #[error("the log of {node} is full until a snapshot is published")]
+    #[error("the log of {node} is full until a snapshot completes")]
     LogFull {
         /// Whose log.
         node: NodeId,
@@ -345,7 +345,7 @@ pub enum Refusal {
         node: NodeId,
     },
     /// The states of a node are at their bound and the write would grow one.
-    #[error("the keys and values on {node} are at their bound of {bound_bytes} bytes")]
+    #[error("the keys and values on {node} are at their limit of {bound_bytes} bytes")]
     MemoryFull {
         /// Whose memory.
         node: NodeId,
@@ -392,16 +392,16 @@ fn too_stale(shard: ShardId, node: NodeId, staleness_ms: Option<u64>) -> String 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Bound {
     /// Commands.
-    #[error("too many writes are in flight already")]
+    #[error("too many writes are already in flight")]
     Proposals,
     /// Bytes of commands.
-    #[error("{} bytes of writes are in flight already", limits::PROPOSALS_INFLIGHT_BYTES_MAX)]
+    #[error("{} bytes of writes are already in flight", limits::PROPOSALS_INFLIGHT_BYTES_MAX)]
     ProposalBytes,
     /// Reads that wait for their confirmation, or long ones for their turn.
-    #[error("too many reads wait already")]
+    #[error("too many reads are already waiting")]
     Reads,
     /// Requests that wait for a key to change.
-    #[error("{} requests wait for keys to change already", limits::KEY_WAITS_MAX)]
+    #[error("{} requests are already waiting for keys to change", limits::KEY_WAITS_MAX)]
     KeyWaits,
 }
 
@@ -563,7 +563,7 @@ pub enum Route {
 
 /// Where a request should go that was not forwarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("shard {shard} is not led here, and the request was not to be forwarded")]
+#[error("shard {shard} is not led here, and forwarding was not allowed")]
 pub struct Elsewhere {
     /// The shard of the key.
     pub shard: ShardId,
