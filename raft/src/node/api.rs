@@ -313,9 +313,7 @@ pub enum Refusal {
         staleness_ms: Option<u64>,
     },
     /// The state here has not come as far as the read asks, and did not in time.
-    #[error(
-        "shard {shard} has applied {applied} of the {wanted} requested mutations on {node}"
-    )]
+    #[error("shard {shard} has applied {applied} of the {wanted} requested mutations on {node}")]
     Behind {
         /// Which shard.
         shard: ShardId,

@@ -386,7 +386,8 @@ impl Area {
             Self::Circle { radius } => (radius, radius),
             Self::Rectangle { width, height } => (width / 2.0, height / 2.0),
         };
-        let up = (along / RADIUS).to_degrees();
+        // No place is farther than that, and more cells could not be counted.
+        let up = (along / RADIUS).to_degrees().min(180.0);
         let (south, north) = (centre.latitude - up, centre.latitude + up);
         // Where circles of latitude are shortest, the same distance is most degrees.
         let shortest = south.abs().max(north.abs()).min(LATITUDES.end).to_radians().cos();
@@ -588,6 +589,19 @@ mod tests {
         assert_eq!(palermo.geohash(), "sqc8b49rny0");
         let catania = Place::of(place(15.087269, 37.502669).score());
         assert_eq!(shown(palermo.distance(catania)), Output::Bytes("166274.1516".into()));
+    }
+
+    #[test]
+    fn an_area_larger_than_the_earth_covers_every_place() {
+        let far = whole(place(-165.0, -80.0).score());
+        for size in [1e8, 1e19, 1e308, f64::INFINITY] {
+            let areas =
+                [Area::Circle { radius: size }, Area::Rectangle { width: size, height: size }];
+            for area in areas {
+                let ranges = area.scores(place(15.0, 80.0));
+                assert!(ranges.iter().any(|it| it.contains(&far)), "{area:?}");
+            }
+        }
     }
 
     /// Also around the poles and the antimeridian.

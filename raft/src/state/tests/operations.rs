@@ -5,9 +5,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::command::call::{Batch, Call};
+use crate::command::call::{Batch, Call, Output};
 use crate::command::codec::tests::slots;
-use crate::command::{Command, Entry};
+use crate::command::{Command, CommandResult, Entry};
 use crate::data::keyspace::counted_bytes;
 use crate::data::{self, OPERATIONS, Operation};
 use crate::state::content::Loader;
@@ -109,6 +109,73 @@ fn replicas_agree_after_operations_on_streams() {
     check_replicas("X");
 }
 
+/// Tests check for overflow, which in a release build would give a wrong result instead.
+#[test]
+fn no_operation_overflows_on_extreme_numbers() {
+    const EXTREMES: [&str; 8] = [
+        "4294967296",
+        "9223372036854775",
+        "9223372036854775807",
+        "-9223372036854775807",
+        "-9223372036854775808",
+        "18446744073709551615",
+        "1e308",
+        "inf",
+    ];
+    let states = [
+        &[][..],
+        &["SET _ 1 EX 100"],
+        &["HSET _ 0 0 1 1 2 2 b b"],
+        &["RPUSH _ 0 1 2 b"],
+        &["SADD _ 0 1 2 b"],
+        &["ZADD _ 0 0 1 1 2 2 3 b"],
+        &["XADD _ 1-1 b b", "XGROUP CREATE _ 1 0", "XREADGROUP GROUP 1 1 STREAMS _ >"],
+        &["BF.ADD _ b"],
+    ]
+    .map(filled_by);
+    let mut accepted = 0;
+    for call in calls(&mut StdRng::seed_from_u64(crate::seed()), "") {
+        let fits = |state: &&State| !run(state, &call).1.starts_with("WRONGTYPE");
+        let states: Vec<_> = states.iter().filter(fits).collect();
+        for (at, extreme) in (1..call.words.len()).flat_map(|at| EXTREMES.map(|it| (at, it))) {
+            let mut call = call.clone();
+            call.words[at] = extreme.into();
+            if data::check(&call).is_ok() {
+                accepted += states.iter().filter(|it| run(it, &call).1.is_empty()).count();
+            }
+        }
+    }
+    assert!(10_000 < accepted, "only {accepted} calls got past their checks");
+}
+
+/// Returns a state in which these commands ran for each key, in the place of `_`.
+fn filled_by(commands: &[&'static str]) -> State {
+    let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
+    let mut state = State::default();
+    state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
+    for (key, command) in KEYS.iter().flat_map(|key| commands.iter().map(move |it| (key, it))) {
+        let (name, words) = command.split_once(' ').expect("it has arguments");
+        let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
+        let words = words.split(' ').map(|word| if word == "_" { key } else { word }.into());
+        let (after, error) = run(&state, &Call { operation, words: words.collect() });
+        assert_eq!(error, "", "{command}");
+        state = after;
+    }
+    state
+}
+
+/// Returns the state after a call, and the call's error or else an empty text.
+fn run(state: &State, call: &Call) -> (State, String) {
+    let (mut state, calls) = (state.clone(), vec![call.clone()]);
+    let batch = Batch { output_bytes_max: 1 << 10, visits_max: 100, calls, ..Batch::default() };
+    let (stamp, commands) = (LogTime(1_800_000_000_000), vec![Command::Run(Box::new(batch))]);
+    let mut applied = state.apply(&Entry { stamp, expired_max: 0, eviction: None, commands });
+    let CommandResult::Outputs(Some(outputs)) = applied.replies.remove(0).result else {
+        panic!("a batch without watched keys has outputs")
+    };
+    (state, if let Output::Failed(why) = &outputs[0] { why.clone() } else { String::new() })
+}
+
 /// Or a value that was fetched would be stored by one replica and refused by another.
 #[test]
 fn a_lease_on_a_missing_key_outlives_a_snapshot() {
@@ -125,9 +192,7 @@ fn a_lease_on_a_missing_key_outlives_a_snapshot() {
         let commands = vec![Command::Run(Box::new(batch))];
         state.apply(&Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
     };
-    let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
-    let mut state = State::default();
-    state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
+    let mut state = filled_by(&[]);
     run(&mut state, 1_000);
     assert!(state.keyspace.iter().any(Stored::is_lease));
     let mut restored = rebuilt(&state);
@@ -141,9 +206,7 @@ fn check_replicas(name: &str) {
     let seed = crate::seed();
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
-    let mut state = State::default();
-    state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
+    let mut state = filled_by(&[]);
     let (mut other, calls) = (state.clone(), calls(&mut random, name));
     for round in 0..3_000 {
         let entry = entry(&mut random, 1_000 + 20 * round, &calls);
