@@ -62,7 +62,7 @@ def valid_requests_are_taken(ctx, response, case):
     problem = problem_of(response)
     # JSON Schema takes 7.0 for an integer, and no reader of whole numbers does. And a pattern cannot say
     # which digits fit into 64 bits.
-    if any(words in problem.get("detail", "") for words in ("floating point", "64 bits")):
+    if any(words in problem.get("detail", "") for words in ("floating point", "64-bit")):
         return
     assert problem.get("code") in BEYOND_SCHEMAS, f"a valid request was refused: {status} {problem}"
 

@@ -743,7 +743,7 @@ fn is_flush_mode(options: &[Bytes]) -> bool {
 /// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
 /// here, as for a limit, must abort the transaction instead: its client counts on all of it.
 fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
-    const ALSO_IN_REDIS: [&str; 11] = [
+    const ALSO_IN_REDIS: [&str; 13] = [
         "ERR syntax error",
         "ERR value is not",
         "ERR value is out of range",
@@ -755,6 +755,8 @@ fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
         "ERR Bad number of keys",
         "ERR Unsupported option",
         "ERR Invalid stream ID",
+        "ERR Invalid IDLETIME",
+        "ERR Invalid FREQ",
     ];
     let has_arity = |(_, operation): (u16, &Operation)| {
         operation.keys != Keys::NONE && Arity::of(operation.words).allows(words.len() - 1)

@@ -116,8 +116,13 @@ impl Stats {
         }
         let Settings { slow_us, late_ms, .. } = self.settings;
         if u64::try_from(slow_us).is_ok_and(|least| least <= us) {
-            // One pipeline of like commands would fill the log. A threshold of 0 asks for all of them.
-            let runs = calls.chunk_by(|a, b| a.operation == b.operation && 0 < slow_us);
+            // These only waited, and one pipeline of them would fill the log. A threshold of 0 asks for all.
+            let is_quick = |call: &Call| {
+                Operation::numbered(call.operation)
+                    .is_some_and(|it| matches!(it.name, "GET" | "SET"))
+            };
+            let runs =
+                calls.chunk_by(|a, b| a.operation == b.operation && is_quick(a) && 0 < slow_us);
             runs.take(SLOW_MAX).for_each(|run| self.note_slow(&run[0], client, at_ms, took));
         }
         if 0 < late_ms && late_ms.unsigned_abs() <= us / 1_000 {
@@ -427,15 +432,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_pipeline_is_logged_once_per_run_of_a_command() {
+    async fn only_gets_and_sets_of_a_slow_pipeline_are_logged_once() {
         let (mut stats, client) = (Stats::default(), client());
-        let calls = ["GET", "GET", "GET", "SUNION", "GET"].map(call);
+        let calls = ["GET", "GET", "SUNION", "SUNION", "GET"].map(call);
         stats.took(&calls, &client, 0, Duration::from_secs(1));
         let names: Vec<_> = stats.slow.iter().map(|slow| slow.words[0].clone()).collect();
-        assert_eq!(names, ["GET", "SUNION", "GET"]);
+        assert_eq!(names, ["GET", "SUNION", "SUNION", "GET"]);
         assert_eq!(stats.settings().set(b"slowlog-log-slower-than", b"0"), Some(()));
         stats.took(&calls, &client, 0, Duration::ZERO);
-        assert_eq!(stats.slow.len(), 3 + 5);
+        assert_eq!(stats.slow.len(), 4 + 5);
     }
 
     #[tokio::test]

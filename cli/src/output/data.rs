@@ -343,7 +343,7 @@ fn item_line(item: &Item) -> String {
 }
 
 fn deleted(result: &DeleteResult) -> &'static str {
-    if result.existed { "deleted" } else { "did not exist" }
+    if result.existed { "deleted" } else { "was not there" }
 }
 
 /// Returns the result of one operation, for display.

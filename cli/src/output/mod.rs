@@ -225,7 +225,7 @@ impl Output {
             Self::Deleted { deleted: Deleted { existed: true, .. }, .. } => {
                 writeln!(out, "deleted")
             }
-            Self::Deleted { .. } => writeln!(out, "did not exist"),
+            Self::Deleted { .. } => writeln!(out, "was not there"),
             Self::Data(data) => data.write_table(style, out),
             Self::Access(access) => writeln!(out, "{}", access.table(style)),
             Self::Stopped(stopped) => stopped.write_table(style, out),

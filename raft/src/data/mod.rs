@@ -13,8 +13,8 @@
 //! # Invariants
 //!
 //! 1. An operation's position in the list is its permanent number: logs store it.
-//! 2. The meaning of a call's arguments never changes: replicas of two releases apply the same entries. New options are
-//!    new arguments; a new meaning is a new operation.
+//! 2. Once an operation is released, the meaning of its arguments never changes: replicas of two releases apply the
+//!    same entries. New options are new arguments; a new meaning is a new operation.
 //! 3. An operation that fails has changed nothing.
 
 use std::borrow::Cow;

@@ -236,7 +236,8 @@ impl Report {
                 format!("unavailable: {counts}; a shard without a leader serves no keys")
             }
             Verdict::NotFounded => {
-                "not bootstrapped: the nodes that responded belong to no cluster yet; run \
+                // Scripts match on the words before the colon.
+                "not founded: the nodes that responded belong to no cluster yet; run \
                                     `steadfast cluster init --node PEER_HOST:PORT ...`"
                     .to_owned()
             }

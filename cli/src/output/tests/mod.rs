@@ -160,7 +160,7 @@ fn writes_print_the_new_version() {
     assert_eq!(printed(&output, Format::Raw, PIPE), b"\"7\"");
     let deleted = Deleted { existed: false, revision: 7, facts: facts() };
     let output = Output::Deleted { key: b"k".to_vec(), deleted };
-    assert_eq!(printed(&output, Format::Table, PIPE), b"did not exist\n");
+    assert_eq!(printed(&output, Format::Table, PIPE), b"was not there\n");
     assert_eq!(output.exit(), Exit::Done);
 }
 
