@@ -109,6 +109,24 @@ fn raise_file_limit() -> Option<u64> {
     }
 }
 
+/// Returns the descriptors for HTTP and the node itself, and for each Redis port: those share half of them.
+fn share_files(files: u64, redis_ports: u64) -> (u64, u64) {
+    let wanted = files_wanted(redis_ports);
+    if files < wanted {
+        tracing::warn!(
+            "the open file limit of {files} lowers the limit on client connections; raise it to \
+             {wanted} with `ulimit -n` or LimitNOFILE="
+        );
+    }
+    if redis_ports == 0 { (files, 0) } else { (files / 2, files / 2 / redis_ports) }
+}
+
+/// Returns the lowest file limit that lets every port serve its most connections.
+fn files_wanted(redis_ports: u64) -> u64 {
+    let (http, redis) = (Capacity::FILES_WANTED, redis_ports * u64::from(resp::CONNECTIONS_MAX));
+    if redis_ports == 0 { http } else { 2 * http.max(redis) }
+}
+
 /// Opens the node and serves it.
 async fn serve(
     config: Config,
@@ -141,12 +159,8 @@ async fn serve(
             return Ok(());
         }
     };
-    // With Redis ports, half of the descriptors stay for HTTP and the node itself.
     let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
-    let (files, redis_files) = (
-        files.map(|files| if 0 < redis_ports { files / 2 } else { files }),
-        files.map(|files| files / 2 / redis_ports.max(1)),
-    );
+    let (files, redis_files) = files.map(|files| share_files(files, redis_ports)).unzip();
     tls.iter().for_each(Tls::keep_fresh);
     let capacity = Capacity::new(files, memory.clone());
     let mut server =
@@ -308,5 +322,17 @@ impl Stop {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_file_limit_is_the_least_that_serves_all_connections() {
+        assert_eq!([0, 1, 2].map(files_wanted), [10_576, 21_152, 40_000]);
+        let shares = [0, 1, 2].map(|ports| share_files(files_wanted(ports), ports));
+        assert_eq!(shares, [(10_576, 0), (10_576, 10_576), (20_000, 10_000)]);
     }
 }

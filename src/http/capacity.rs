@@ -119,18 +119,12 @@ pub(super) struct Share {
 }
 
 impl Capacity {
+    /// File descriptors that it takes to serve the most connections, those of the node itself included.
+    pub(crate) const FILES_WANTED: u64 = (CONNECTIONS_MAX + SPARE) as u64 + limits::FILES_RESERVED;
+
     /// Sizes the budgets for this file descriptor limit, if any.
     pub(crate) fn new(files: Option<u64>, memory: Memory) -> Arc<Self> {
-        let connections_max = connections_max(files);
-        if connections_max < CONNECTIONS_MAX {
-            let wanted = u64::from(CONNECTIONS_MAX + SPARE) + limits::FILES_RESERVED;
-            tracing::warn!(
-                "the open file limit of {} allows only {connections_max} client connections; raise \
-                 it to {wanted}, with `ulimit -n` or LimitNOFILE=, for {CONNECTIONS_MAX}",
-                files.unwrap_or_default(),
-            );
-        }
-        let connections_max = connections_max.min(memory.connections_max());
+        let connections_max = connections_max(files).min(memory.connections_max());
         Arc::new(Self {
             memory,
             connections_max,

@@ -64,7 +64,7 @@ mod subscriptions;
 mod wait_queues;
 
 /// Most connections, if the file descriptor limit allows. Further ones get an error.
-const CONNECTIONS_MAX: u32 = 10_000;
+pub(crate) const CONNECTIONS_MAX: u32 = 10_000;
 /// That error.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 /// The error for plaintext clients when TLS is required.
