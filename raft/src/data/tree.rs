@@ -291,8 +291,9 @@ impl<O: Order> Tree<O> {
 
     /// Puts it in its place, and returns what was there.
     pub(super) fn insert(&mut self, stored: Stored) -> Option<Stored> {
-        let root = Arc::make_mut(&mut self.root);
-        let (replaced, upper) = root.insert::<O>(&O::place(&stored), stored.clone());
+        // The place borrows from a clone, which is cheaper than a copy of the key.
+        let (root, clone) = (Arc::make_mut(&mut self.root), stored.clone());
+        let (replaced, upper) = root.insert::<O>(&O::place(&clone), stored);
         if let Some(upper) = upper {
             let lower = Child::of([].into(), Arc::clone(&self.root));
             self.root = Arc::new(Node::Branch(vec![lower, upper]));
