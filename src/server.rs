@@ -118,7 +118,7 @@ fn share_files(files: u64, redis_ports: u64) -> (u64, u64) {
              {wanted} with `ulimit -n` or LimitNOFILE="
         );
     }
-    if redis_ports == 0 { (files, 0) } else { (files / 2, files / 2 / redis_ports) }
+    (files / 2).checked_div(redis_ports).map_or((files, 0), |redis| (files / 2, redis))
 }
 
 /// Returns the lowest file limit that lets every port serve its most connections.
