@@ -39,7 +39,7 @@ use event::{Effect, Event, FIELD_EXPIRY};
 use uses::Uses;
 
 /// Bytes counted per stored key besides key and value: their lengths, its tree slots and allocator overhead. Measured:
-/// 72 to 81 bytes without a deadline, and about 36 more with one.
+/// 60 to 72 bytes without a deadline, and about 36 more with one.
 pub const KEY_OVERHEAD_BYTES: u64 = 96;
 
 /// Item count above which a collection is too slow to free on the apply path.
