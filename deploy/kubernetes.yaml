@@ -64,7 +64,7 @@ spec:
                   matchLabels: { app: steadfast }
       containers:
         - name: steadfast
-          image: steadfast:0.2.0
+          image: steadfast:0.3.0
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -142,7 +142,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: init
-          image: steadfast:0.2.0
+          image: steadfast:0.3.0
           args:
             - cluster
             - init

@@ -166,7 +166,9 @@ impl Release {
     /// The oldest release whose data and nodes later ones must support.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     /// The first that supports the operations of [`crate::data`] in logs, and pub/sub channels.
-    pub const OPERATIONS: Self = Self { major: 0, minor: 2 };
+    pub const V0_2: Self = Self { major: 0, minor: 2 };
+    /// The first whose entries name their release.
+    pub const V0_3: Self = Self { major: 0, minor: 3 };
 
     /// Parses it from a version like `0.2.1`.
     pub fn of(version: &str) -> Option<Self> {

@@ -279,7 +279,7 @@ pub enum Refusal {
     /// A node of the cluster runs a release that does not know the operation yet.
     #[error(
         "this needs release {} on every node, and a node of the cluster runs an earlier one",
-        Release::OPERATIONS
+        Release::V0_2
     )]
     OldRelease,
     /// The caller may not do this.

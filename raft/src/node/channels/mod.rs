@@ -136,7 +136,7 @@ type Held = Arc<AtomicUsize>;
 /// Whether a node understands frames about channels: an earlier release does not.
 fn knows_channels(peer: &Peer) -> bool {
     let release = peer.announced().and_then(|announced| Release::of(&announced.build));
-    release.is_some_and(|release| Release::OPERATIONS <= release)
+    release.is_some_and(|release| Release::V0_2 <= release)
 }
 
 #[cfg(test)]

@@ -458,12 +458,12 @@ mod tests {
         ];
         assert_eq!(bytes(&disk), expected.concat());
         assert_eq!(again(&disk).known, known);
-        identity.need(Release::OPERATIONS).unwrap();
+        identity.need(Release::V0_2).unwrap();
         let mut later = expected;
         (later[1], later[2]) = ("0003", "00000062");
         (*later.last_mut().unwrap()) = "00000002"; // the release that reads all
         assert!(bytes(&disk).starts_with(&later.concat()), "{}", bytes(&disk));
-        assert_eq!(again(&disk).known, Known { needs: Release::OPERATIONS, ..known });
+        assert_eq!(again(&disk).known, Known { needs: Release::V0_2, ..known });
     }
 
     /// Returns the bytes of the file.

@@ -133,7 +133,7 @@ impl Feed {
         };
         timeout_at(deadline, attempts).await.unwrap_or_else(|_elapsed| {
             if self.replicas.get(shard).is_none()
-                && self.ctx.table().meta().release() < Release::OPERATIONS
+                && self.ctx.table().meta().release() < Release::V0_2
             {
                 return Err(Refusal::OldRelease);
             }

@@ -81,7 +81,7 @@ impl Router {
 
     /// Waits until every node of the cluster understands operations in its log.
     pub(super) async fn knows_operations(&self, deadline: Instant) -> Result<(), Refusal> {
-        let known = |release: Release| Release::OPERATIONS <= release;
+        let known = |release: Release| Release::V0_2 <= release;
         if known(self.ctx.table().meta().release()) {
             return Ok(());
         }
