@@ -18,6 +18,7 @@
 //!   jepsen       the harness that injects faults, from its command line
 //!   bench        the load generator, from its command line
 //!   redis        clients that speak the Redis protocol
+//!   heavy        long commands, flushes and expiry beside other clients
 //!   channels     publish and subscribe
 //!   events       event streams over HTTP
 //!   client       the Rust client: routing, and its examples
@@ -51,6 +52,7 @@ mod documents;
 mod events;
 mod founding;
 mod harness;
+mod heavy;
 mod http;
 mod input;
 mod jepsen;

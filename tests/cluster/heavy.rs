@@ -1,0 +1,1 @@
+//! A heavy day: long commands, flushes and expiry beside other clients.
