@@ -5,9 +5,10 @@
 //! ```
 //!
 //! Messages queue at the node until the connection takes them, in batches; between batches it reads the client's
-//! input. A subscriber that falls too far behind is disconnected.
+//! input. A subscriber that falls too far behind, or whose user loses the right to a subscription, is disconnected.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
@@ -15,12 +16,16 @@ use steadfast_raft::data::Failure;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::channels::{Delivery, Interest, Message, Subscriber};
 use tokio::io::AsyncWrite;
+use tokio::time::sleep;
 
 use super::capacity::SMALL_BYTES;
 use super::clients::{Client, Disconnected};
 use super::connection::Wire;
 use super::port::Port;
 use super::reply::{Answers, Protocol, count};
+
+/// How often the rights of a subscriber without messages are checked.
+const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The commands that change subscriptions: name, kind of argument, and whether they subscribe.
 const CHANGES: [(&str, Interest, bool); 6] = [
@@ -149,11 +154,12 @@ impl Subscriptions {
     /// Appends a batch of queued messages and returns their count. Earlier output must have been sent.
     pub(super) fn write_replies(&mut self, answers: &mut Answers, protocol: Protocol) -> usize {
         let Some(subscriber) = &mut self.subscriber else { return 0 };
-        let taken = subscriber.take(SMALL_BYTES);
-        let Ok(rights) = self.node.rights() else {
+        let rights = self.node.rights();
+        let Ok(rights) = rights.and_then(|it| subscriber.permit(it.as_ref()).map(|()| it)) else {
             self.client.cut();
             return 0;
         };
+        let taken = subscriber.take(SMALL_BYTES);
         for Delivery { message, pattern } in taken {
             let Message { to, channel, payload, .. } = &**message;
             if rights.as_ref().is_some_and(|rights| !rights.may_receive(channel, payload)) {
@@ -176,11 +182,14 @@ impl Subscriptions {
         taken.len()
     }
 
-    /// Waits until there is a message, for ever if there are no subscriptions.
+    /// Waits until there is a message or it is time to check the user's rights; for ever if there are no subscriptions.
     pub(super) async fn messages_ready(&self) {
-        match &self.subscriber {
-            Some(subscriber) => subscriber.messages_ready().await,
-            None => std::future::pending().await,
+        let Some(subscriber) = &self.subscriber else { return std::future::pending().await };
+        let has_user = self.client.named().user.is_some();
+        tokio::select! {
+            biased;
+            () = subscriber.messages_ready() => {}
+            () = sleep(RIGHTS_CHECK_INTERVAL), if has_user => {}
         }
     }
 }

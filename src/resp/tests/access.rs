@@ -152,9 +152,31 @@ fn rights_that_are_taken_away_end_for_open_connections() {
             .await;
         assert!(queuing.ask("EXEC").await.starts_with("-NOPERM"));
         waiting.takes(b"-NOPERM").await;
-        assert!(!listening.last("UNSUBSCRIBE").await.contains("news"));
+        assert_eq!(listening.rest().await, "");
         assert_eq!(admin.ask("EXISTS app:k app:l\r\nACL DELUSER ada nobody").await, ":1 :1");
         assert!(queuing.last("PING").await.starts_with("-NOAUTH"));
+    });
+}
+
+#[test]
+fn a_subscription_ends_when_its_user_loses_the_command() {
+    with_locked_port(1, async |port| {
+        let mut admin = Client::logged_in(&port, "admin").await;
+        for command in ["subscribe", "psubscribe", "ssubscribe"] {
+            for publishes in [false, true] {
+                assert_eq!(admin.ask("ACL SETUSER ada on >pw &app:* +@all").await, "+OK");
+                let mut listener = Client::logged_in(&port, "ada pw").await;
+                assert!(listener.ask(&format!("HELLO 3\r\n{command} app:c")).await.ends_with(":1"));
+                assert_eq!(admin.ask("ACL SETUSER ada -publish").await, "+OK");
+                assert_eq!(listener.ask("PING").await, "+PONG");
+                assert_eq!(admin.ask(&format!("ACL SETUSER ada -{command}")).await, "+OK");
+                if publishes {
+                    admin.ask("PUBLISH app:c news\r\nSPUBLISH app:c news").await;
+                }
+                let rest = tokio::time::timeout(Duration::from_secs(2), listener.rest()).await;
+                assert_eq!(rest.as_deref(), Ok(""), "{command}");
+            }
+        }
     });
 }
 

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::{Held, NameTooLong};
-use crate::data::pattern::matches;
+use crate::command::access::Rights;
+use crate::data::access::{Denied, Permission};
+use crate::data::pattern::{literal_prefix, matches};
 use crate::limits;
 
 /// Bytes that a subscription takes besides its name.
@@ -28,6 +30,16 @@ pub enum Interest {
 }
 
 impl Interest {
+    /// Checks that `rights` allow subscribing to a name of this kind.
+    fn permit(self, rights: &Rights, name: &[u8]) -> Result<(), Denied> {
+        let (command, name) = match self {
+            Self::Channel => ("SUBSCRIBE", name),
+            Self::Pattern => ("PSUBSCRIBE", literal_prefix(name)),
+            Self::ShardChannel => ("SSUBSCRIBE", name),
+        };
+        rights.check(&Permission { name: command, ..Permission::SUBSCRIBE }, [name])
+    }
+
     /// All there are.
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
@@ -80,6 +92,8 @@ pub struct Subscriber {
     /// What they take.
     bytes: usize,
     taken: Vec<Delivery>,
+    /// Rights that are known to allow all its subscriptions.
+    permitted_by: Option<Rights>,
 }
 
 impl Registry {
@@ -170,7 +184,14 @@ impl Subscriber {
         listeners.all.insert(backlog.number, Arc::clone(&backlog));
         drop(listeners);
         let registry = Arc::clone(registry);
-        Self { registry, backlog, names: Default::default(), bytes: 0, taken: Vec::new() }
+        Self {
+            registry,
+            backlog,
+            names: Default::default(),
+            bytes: 0,
+            taken: Vec::new(),
+            permitted_by: None,
+        }
     }
 
     /// Checks that subscribing to all these names stays within the limits.
@@ -203,11 +224,25 @@ impl Subscriber {
         Ok(())
     }
 
+    /// Checks that its user could still make each of its subscriptions. `None` allows everything. Cheap while the rights
+    /// stay the same.
+    pub fn permit(&mut self, rights: Option<&Rights>) -> Result<(), Denied> {
+        let Some(rights) = rights.filter(|it| self.permitted_by.as_ref() != Some(it)) else {
+            return Ok(());
+        };
+        for interest in Interest::ALL {
+            self.names[interest as usize].iter().try_for_each(|it| interest.permit(rights, it))?;
+        }
+        self.permitted_by = Some(rights.clone());
+        Ok(())
+    }
+
     /// Subscribes to a name that has passed [`Self::check`].
     pub fn subscribe(&mut self, interest: Interest, name: &[u8]) {
         if self.names[interest as usize].contains(name) {
             return;
         }
+        self.permitted_by.take_if(|rights| interest.permit(rights, name).is_err());
         let mut listeners = self.registry.listeners();
         let named = &mut listeners.names[interest as usize];
         // All who listen by a name share it.
