@@ -24,7 +24,9 @@ const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
 const REQUESTS_PART: u64 = 16;
 /// Maximum bytes of large Redis commands, without a limit.
-pub(crate) const COMMANDS_BYTES_MAX: usize = 128 << 20;
+const COMMANDS_BYTES_MAX: u64 = 128 << 20;
+/// Maximum bytes of unsent Redis replies.
+const REPLIES_BYTES_MAX: u64 = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`Pool`] stands for.
@@ -42,6 +44,10 @@ pub(crate) struct Memory {
     pub(crate) http: Pool,
     /// For large commands.
     pub(crate) redis: Pool,
+    /// For large replies to them.
+    pub(crate) redis_replies: Pool,
+    /// For open transactions, watched keys and blocked commands.
+    pub(crate) redis_parked: Pool,
 }
 
 /// Memory that requests wait for, before they are read.
@@ -55,8 +61,15 @@ impl Memory {
     pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
         let share = limit_bytes.map(|limit| clients_bytes(limit) / REQUESTS_PART);
         let pool = |unlimited| Pool::new(share.unwrap_or(unlimited));
-        // Slow uploads hold their part for seconds; slow Redis clients are cut off.
-        Self { limit_bytes, http: pool(CLIENTS_BYTES_MAX), redis: pool(COMMANDS_BYTES_MAX as u64) }
+        let replies = share.map_or(REPLIES_BYTES_MAX, |share| REPLIES_BYTES_MAX.min(2 * share));
+        Self {
+            limit_bytes,
+            // Slow uploads hold their part for seconds; slow Redis clients are cut off.
+            http: pool(CLIENTS_BYTES_MAX),
+            redis: pool(COMMANDS_BYTES_MAX),
+            redis_replies: Pool::new(replies),
+            redis_parked: pool(CLIENTS_BYTES_MAX),
+        }
     }
 
     /// Returns how many connections a port may have, as far as memory goes.
@@ -67,8 +80,8 @@ impl Memory {
 
     /// Returns the bytes that large requests hold now.
     pub(crate) fn requests_bytes(&self) -> u64 {
-        let held = |pool: &Pool| pool.bytes - pool.permits.available_permits() * PERMIT_BYTES;
-        (held(&self.http) + held(&self.redis)) as u64
+        let pools = [&self.http, &self.redis, &self.redis_replies, &self.redis_parked];
+        pools.iter().map(|pool| pool.held_bytes() as u64).sum()
     }
 }
 
@@ -77,6 +90,11 @@ impl Pool {
         let permits = usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("a GiB at most")
             / PERMIT_BYTES;
         Self { bytes: permits * PERMIT_BYTES, permits: Arc::new(Semaphore::new(permits)) }
+    }
+
+    /// Returns the bytes that are reserved now.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.bytes - self.permits.available_permits() * PERMIT_BYTES
     }
 }
 

@@ -1,64 +1,74 @@
-//! Memory budgets for partly received requests and unsent replies.
+//! Memory budgets of a port's clients.
 //!
-//! ```text
-//!   small     allowed for every connection, and not counted
-//!   large     0 ......................................... the pool for commands, ANSWERS_BYTES_MAX
-//!              reserved on demand                        | clients wait; after a while, the one that
-//!                                                        | has held memory longest is disconnected
-//! ```
+//! | Budget | For | When it is exhausted |
+//! |---|---|---|
+//! | commands | commands being received or executed, counted before they are parsed | clients wait |
+//! | replies | replies not yet sent | clients wait |
+//! | parked | what a client may keep for ever: transactions, watched keys, blocked commands | the request is refused |
 //!
-//! So a client that reads nothing, or stalls halfway through a value, delays others only briefly and holds a bounded
-//! amount of the node's memory.
+//! Up to [`SMALL_BYTES`] of each are not counted. While others wait for a budget, a client that holds some of it must
+//! keep sending or reading ([`Held::is_stalling`]). Time spent waiting for the node never counts against a client.
 //!
 //! # No deadlock
 //!
-//! A command waits for a reservation once, when it turns out to be large. If it outgrows that, it needs one of the few
-//! permits for long commands, whose holders never wait again. A client waiting for reply memory has sent all its other
-//! replies, except those not yet sendable; if many wait on each other, some are disconnected.
+//! A reservation grows step by step, so all holders of a pool may be waiting for more of it. Each therefore also waits
+//! for one of a few overflow permits, whose holders finish without waiting again. A client that holds reply memory never
+//! waits for command memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use steadfast_raft::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
 
 use super::clients::{Client, Clients, Disconnected};
 use super::parser::COMMAND_BYTES_MAX;
-#[cfg(test)]
-use crate::memory::COMMANDS_BYTES_MAX;
-use crate::memory::{Memory, PERMIT_BYTES};
+use crate::memory::{Memory, PERMIT_BYTES, Pool};
 
-/// Bytes exempt from the budgets, for a partial command and for replies.
+/// Bytes of each kind that a connection holds without a reservation.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
-/// A large command's initial reservation: its argument count is known, but not the arguments' lengths.
-const COMMAND_BYTES_FIRST: usize = 256 << 10;
-/// Most commands that outgrow their reservation, at [`COMMAND_BYTES_MAX`] each.
-const LONG_COMMANDS_MAX: usize = (64 << 20) / COMMAND_BYTES_MAX;
-/// Most bytes of unsent replies.
-const ANSWERS_BYTES_MAX: usize = 128 << 20;
-/// Most such bytes for one client.
-pub(super) const CLIENTS_ANSWERS_BYTES_MAX: usize = ANSWERS_BYTES_MAX / 2;
+/// Bytes reserved beyond what a command is known to need: the lengths of its later arguments are still to come.
+const COMMAND_HEADROOM_BYTES: usize = 256 << 10;
+/// Most overflow permits of a budget.
+const OVERFLOWS_MAX: usize = 8;
+/// Most bytes of one client's unsent replies.
+pub(super) const CLIENT_REPLIES_BYTES_MAX: usize = 64 << 20;
 
-/// Most bytes buffered for all clients together, excluding the exempt ones.
-#[cfg(test)]
-pub(super) const HELD_BYTES_MAX: usize =
-    COMMANDS_BYTES_MAX + LONG_COMMANDS_MAX * COMMAND_BYTES_MAX + ANSWERS_BYTES_MAX;
-
-/// Grace period before a holder is disconnected, and how often waiters look for one.
-const HOLD_MIN: Duration = Duration::from_secs(1);
-
-/// The smallest batch of clients to disconnect.
-const CUT_MIN: usize = 8;
+/// How long a client that holds memory may keep the node waiting, before it has transferred anything.
+const PATIENCE_MIN: Duration = Duration::from_secs(2);
+/// Each byte transferred adds patience, so a client at this rate never runs out of it.
+const RATE_MIN_BYTES_PER_S: f64 = 65_536.0;
+/// The cap on patience. A full socket becomes writable only once a third of its buffer, over a MiB, has been read.
+const PATIENCE_MAX: Duration = Duration::from_secs(8);
+/// How often a stalled transfer is checked. It is also the most that one wait counts, because the node itself may have
+/// been paused.
+pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A port's memory budgets.
 #[derive(Debug)]
 pub(super) struct Capacity {
-    commands: Arc<Semaphore>,
-    long_commands: Arc<Semaphore>,
-    answers: Arc<Semaphore>,
+    commands: Arc<Budget>,
+    replies: Arc<Budget>,
+    parked: Arc<Budget>,
+    /// Bytes of replies that found no room and cannot be dropped, because their commands have been applied.
+    overdraft_bytes: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct Budget {
+    pool: Pool,
+    overflows: Arc<Semaphore>,
     /// How many clients wait.
     waiting: AtomicUsize,
+}
+
+/// A part of a budget. Dropping it releases that.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    budget: Arc<Budget>,
+    permit: Option<OwnedSemaphorePermit>,
+    overflow: Option<OwnedSemaphorePermit>,
 }
 
 /// A connection's reservations. Dropping it releases them and unregisters the client.
@@ -67,31 +77,124 @@ pub(super) struct Held {
     capacity: Arc<Capacity>,
     clients: Arc<Clients>,
     client: Arc<Client>,
-    command: Option<OwnedSemaphorePermit>,
-    long_command: Option<OwnedSemaphorePermit>,
-    answers: Option<OwnedSemaphorePermit>,
+    commands: Reservation,
+    /// Bytes of the commands being parsed or executed.
+    command_bytes: usize,
+    /// Bytes of an open transaction that could not be parked, and count as commands meanwhile.
+    unparked_bytes: usize,
+    /// Takes the place of `commands` while one of them blocks.
+    blocked: Reservation,
+    replies: Reservation,
+    overdraft_bytes: usize,
+    /// How much longer the client may keep the node waiting.
+    patience: Duration,
 }
 
 impl Capacity {
     pub(super) fn new(memory: &Memory) -> Self {
-        let of = |permits| Arc::new(Semaphore::new(permits));
+        let budget = |pool: &Pool, overflows: usize| {
+            let overflows = Arc::new(Semaphore::new(overflows.min(OVERFLOWS_MAX)));
+            Arc::new(Budget { pool: pool.clone(), overflows, waiting: AtomicUsize::new(0) })
+        };
+        let Memory { redis, redis_replies, redis_parked, .. } = memory;
         Self {
-            commands: Arc::clone(&memory.redis.permits),
-            long_commands: of(LONG_COMMANDS_MAX.min(memory.redis.bytes / COMMAND_BYTES_MAX)),
-            answers: of(ANSWERS_BYTES_MAX / PERMIT_BYTES),
-            waiting: AtomicUsize::new(0),
+            commands: budget(redis, redis.bytes / COMMAND_BYTES_MAX),
+            replies: budget(redis_replies, redis_replies.bytes / (4 * limits::ANSWER_BYTES_MAX)),
+            parked: budget(redis_parked, 0),
+            overdraft_bytes: AtomicUsize::new(0),
+        }
+    }
+
+    /// Returns an empty reservation for what a client may keep for ever.
+    pub(super) fn parking(&self) -> Reservation {
+        Reservation::of(&self.parked)
+    }
+
+    /// Returns the bytes reserved in all pools.
+    #[cfg(test)]
+    pub(super) fn held(&self) -> usize {
+        [&self.commands, &self.replies, &self.parked].map(|it| it.pool.held_bytes()).iter().sum()
+    }
+}
+
+impl Reservation {
+    fn of(budget: &Arc<Budget>) -> Self {
+        Self { budget: Arc::clone(budget), permit: None, overflow: None }
+    }
+
+    fn permits(&self) -> usize {
+        self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+    }
+
+    /// Returns the bytes that it covers, not counting an overflow permit.
+    pub(super) fn bytes(&self) -> usize {
+        SMALL_BYTES.max(self.permits() * PERMIT_BYTES)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.permits() == 0 && self.overflow.is_none()
+    }
+
+    /// Whether it holds memory that another client waits for.
+    fn is_awaited(&self) -> bool {
+        !self.is_empty() && 0 < self.budget.waiting.load(Relaxed)
+    }
+
+    /// Grows or shrinks it to `bytes`, if the pool has room. If not, it stays as it is.
+    pub(super) fn try_resize(&mut self, bytes: usize) -> bool {
+        let (wanted, held) = (permits_for(bytes), self.permits());
+        if wanted < held {
+            drop(self.permit.as_mut().and_then(|permit| permit.split(held - wanted)));
+        } else if held < wanted {
+            let pool = Arc::clone(&self.budget.pool.permits);
+            let Ok(more) = pool.try_acquire_many_owned(narrow(wanted - held)) else { return false };
+            self.add(more);
+        }
+        self.overflow = None;
+        true
+    }
+
+    /// Waits until it covers `bytes`, or has an overflow permit.
+    async fn resize(&mut self, bytes: usize, client: &Client) -> Result<(), Disconnected> {
+        if self.try_resize(bytes) || self.overflow.is_some() {
+            return Ok(());
+        }
+        let budget = Arc::clone(&self.budget);
+        let lacking = narrow(permits_for(bytes) - self.permits());
+        let from_pool = Arc::clone(&budget.pool.permits).acquire_many_owned(lacking);
+        let _waiting = Waiting::begin(&budget.waiting);
+        tokio::select! {
+            biased;
+            more = from_pool, if bytes <= budget.pool.bytes => self.add(more.expect("it is never closed")),
+            overflow = Arc::clone(&budget.overflows).acquire_owned() => {
+                self.overflow = Some(overflow.expect("it is never closed"));
+            }
+            () = client.cut_off() => return Err(Disconnected),
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, more: OwnedSemaphorePermit) {
+        match &mut self.permit {
+            Some(permit) => permit.merge(more),
+            None => self.permit = Some(more),
         }
     }
 }
 
-#[cfg(test)]
-impl Capacity {
-    /// Returns how many bytes are held.
-    pub(super) fn held(&self) -> usize {
-        let free = |of: &Semaphore| of.available_permits();
-        let places = free(&self.commands) + free(&self.answers);
-        let long = free(&self.long_commands) * COMMAND_BYTES_MAX;
-        HELD_BYTES_MAX - places * PERMIT_BYTES - long
+/// Counts a waiting client for as long as it lives.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    fn begin(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
     }
 }
 
@@ -106,224 +209,190 @@ impl Held {
             capacity: Arc::clone(capacity),
             clients: Arc::clone(clients),
             client: Arc::clone(client),
-            command: None,
-            long_command: None,
-            answers: None,
+            commands: Reservation::of(&capacity.commands),
+            command_bytes: 0,
+            unparked_bytes: 0,
+            blocked: capacity.parking(),
+            replies: Reservation::of(&capacity.replies),
+            overdraft_bytes: 0,
+            patience: PATIENCE_MIN,
         }
     }
 
-    /// Waits for a reservation for a partial command that has grown to `bytes`.
+    /// Returns how many more bytes of commands are covered.
+    pub(super) fn command_room_bytes(&self) -> usize {
+        if self.commands.overflow.is_some() {
+            return usize::MAX;
+        }
+        self.commands.bytes().saturating_sub(self.unparked_bytes + self.command_bytes)
+    }
+
+    /// Counts a parsed command, until [`Held::executed`].
+    pub(super) fn count_command(&mut self, bytes: usize) {
+        self.command_bytes += bytes;
+    }
+
+    /// Whether all its commands are covered, and `bytes` more.
+    pub(super) fn has_room_for(&self, bytes: usize) -> bool {
+        self.commands.overflow.is_some()
+            || self.unparked_bytes + self.command_bytes + bytes <= self.commands.bytes()
+    }
+
+    /// Makes room for `bytes` more of commands, if that needs no wait.
+    pub(super) fn try_receive(&mut self, bytes: usize) -> bool {
+        let total = self.unparked_bytes + self.command_bytes + bytes;
+        self.has_room_for(bytes)
+            || self.commands.try_resize(total + total.min(COMMAND_HEADROOM_BYTES))
+    }
+
+    /// Waits until there is room for `bytes` more of commands.
     pub(super) async fn receive(&mut self, bytes: usize) -> Result<(), Disconnected> {
-        if bytes <= SMALL_BYTES || self.long_command.is_some() {
-            return Ok(());
-        }
-        if let Some(command) = &self.command {
-            if command.num_permits() < units(bytes) as usize {
-                self.long_command = Some(self.wait(&self.capacity.long_commands, 1).await?);
-            }
-            return Ok(());
-        }
-        let permits = units(bytes.max(COMMAND_BYTES_FIRST));
-        self.command = Some(self.wait(&self.capacity.commands, permits).await?);
-        self.note();
-        Ok(())
+        let total = self.unparked_bytes + self.command_bytes + bytes + COMMAND_HEADROOM_BYTES;
+        self.commands.resize(total, &self.client).await
     }
 
-    /// Releases a command's reservation once it has run.
-    pub(super) fn executed(&mut self) {
-        if self.command.take().is_some() {
-            self.long_command = None;
-            self.note();
-        }
+    /// Moves the commands to the parked budget, with `bytes` more, before one of them blocks. Returns whether they fit.
+    pub(super) fn park_commands(&mut self, bytes: usize) -> bool {
+        self.blocked.try_resize(self.command_bytes + bytes) && self.commands.try_resize(0)
     }
 
-    /// Grows or shrinks the reply reservation to `bytes` in total. Returns whether that much is available.
+    /// Releases the commands that have run. Still counted are the next one, as far as it is parsed, and the part of an
+    /// open transaction that is not parked.
+    pub(super) fn executed(&mut self, partial_bytes: usize, unparked_bytes: usize) {
+        (self.command_bytes, self.unparked_bytes) = (0, unparked_bytes);
+        self.blocked.try_resize(0);
+        // If this fails, the connection waits for room before it reads on.
+        self.commands.try_resize(partial_bytes + unparked_bytes);
+    }
+
+    /// Counts `bytes` in total for replies. Returns whether they fit; if not, they count as overdraft.
     pub(super) fn keep(&mut self, bytes: usize) -> bool {
-        let (wanted, held) = (answer_units(bytes), self.answers_units());
-        if wanted <= held {
-            let excess = self.answers.as_mut().and_then(|it| it.split((held - wanted) as usize));
-            drop(excess);
-        } else if CLIENTS_ANSWERS_BYTES_MAX < bytes {
-            return false;
-        } else {
-            let more = Arc::clone(&self.capacity.answers).try_acquire_many_owned(wanted - held);
-            let Ok(more) = more else { return false };
-            self.add(more);
-        }
-        if wanted != held {
-            self.note();
-        }
-        true
+        let fits = bytes <= CLIENT_REPLIES_BYTES_MAX
+            && (self.replies.try_resize(bytes)
+                || self.replies.overflow.is_some()
+                    && bytes <= self.replies.bytes() + limits::ANSWER_BYTES_MAX);
+        self.set_overdraft(if fits { 0 } else { bytes.saturating_sub(self.replies.bytes()) });
+        fits
     }
 
-    /// Waits until `bytes` in total are reserved for replies.
+    /// Waits until there is room for `bytes` in total for replies.
     pub(super) async fn wait_to_keep(&mut self, bytes: usize) -> Result<(), Disconnected> {
-        let wanted = answer_units(bytes.min(CLIENTS_ANSWERS_BYTES_MAX));
-        if let Some(more) = wanted.checked_sub(self.answers_units()).filter(|more| 0 < *more) {
-            let more = self.wait(&self.capacity.answers, more).await?;
-            self.add(more);
-            self.note();
+        self.replies.resize(bytes.min(CLIENT_REPLIES_BYTES_MAX), &self.client).await
+    }
+
+    /// Whether a write that may have a large reply must reserve room for it first.
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.replies.budget.pool.bytes / 2 < self.capacity.overdraft_bytes.load(Relaxed)
+    }
+
+    fn set_overdraft(&mut self, bytes: usize) {
+        if bytes != self.overdraft_bytes {
+            self.capacity.overdraft_bytes.fetch_add(bytes, Relaxed);
+            self.capacity.overdraft_bytes.fetch_sub(self.overdraft_bytes, Relaxed);
+            self.overdraft_bytes = bytes;
         }
-        Ok(())
     }
 
-    fn add(&mut self, more: OwnedSemaphorePermit) {
-        match &mut self.answers {
-            Some(answers) => answers.merge(more),
-            None => self.answers = Some(more),
+    /// Whether the client holds no memory that others could use.
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty() && self.replies.is_empty() && self.overdraft_bytes == 0
+    }
+
+    /// Whether another client waits for memory that this one holds.
+    pub(super) fn is_awaited(&self) -> bool {
+        let delays_writes = 0 < self.overdraft_bytes && self.is_overdrawn();
+        self.commands.is_awaited() || self.replies.is_awaited() || delays_writes
+    }
+
+    /// Records that the node waited so long for the client to send or read so many bytes.
+    pub(super) fn transferred(&mut self, bytes: usize, waited: Duration) {
+        if self.is_empty() {
+            self.patience = PATIENCE_MIN;
+            return;
         }
+        let earned = Duration::from_secs_f64(bytes as f64 / RATE_MIN_BYTES_PER_S);
+        let left = (self.patience + earned).saturating_sub(waited.min(STALL_CHECK_INTERVAL));
+        self.patience = left.min(PATIENCE_MAX);
     }
 
-    fn answers_units(&self) -> u32 {
-        let held = self.answers.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        u32::try_from(held).expect("it was asked for so")
-    }
-
-    async fn wait(
-        &self,
-        of: &Arc<Semaphore>,
-        permits: u32,
-    ) -> Result<OwnedSemaphorePermit, Disconnected> {
-        let (permit, cut_off) = (Arc::clone(of).acquire_many_owned(permits), self.client.cut_off());
-        tokio::pin!(permit, cut_off);
-        let waiting = &self.capacity.waiting;
-        waiting.fetch_add(1, Relaxed);
-        let waited = loop {
-            tokio::select! {
-                biased;
-                permit = &mut permit => break Ok(permit.expect("nothing closes these semaphores")),
-                () = &mut cut_off => break Err(Disconnected),
-                () = sleep(HOLD_MIN) => {
-                    self.clients.cut_slowest(waiting.load(Relaxed).max(CUT_MIN), HOLD_MIN);
-                }
-            }
-        };
-        waiting.fetch_sub(1, Relaxed);
-        waited
-    }
-
-    /// Until the next [`Held::note`] its command is waiting for the cluster, so the client is not the slow side.
-    pub(super) fn excuse(&self) {
-        self.clients.holds(&self.client, 0 < self.answers_units());
-    }
-
-    /// Records whether this client holds memory that others could use.
-    pub(super) fn note(&self) {
-        let holds = self.command.is_some() || 0 < self.answers_units();
-        self.clients.holds(&self.client, holds);
+    /// Whether the client is too slow with memory that others wait for.
+    pub(super) fn is_stalling(&self) -> bool {
+        self.patience.is_zero() && self.is_awaited()
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
+        self.set_overdraft(0);
         self.clients.leave(&self.client);
     }
 }
 
-fn answer_units(bytes: usize) -> u32 {
-    if bytes <= SMALL_BYTES { 0 } else { units(bytes) }
+fn permits_for(bytes: usize) -> usize {
+    if bytes <= SMALL_BYTES { 0 } else { bytes.div_ceil(PERMIT_BYTES) }
 }
 
-fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(PERMIT_BYTES)).expect("what is asked for is bounded")
+fn narrow(permits: usize) -> u32 {
+    u32::try_from(permits).expect("what is asked for is bounded")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
     use futures_util::FutureExt;
-    use tokio::time::Instant;
 
     use super::*;
 
     const MIB: usize = 1 << 20;
 
-    struct Port {
-        capacity: Arc<Capacity>,
-        clients: Arc<Clients>,
+    /// Returns clients of a port that has 16 MiB for commands, and as much for replies.
+    fn clients(count: usize) -> Vec<Held> {
+        let capacity = Arc::new(Capacity::new(&Memory::new(Some(256 << 20))));
+        let (clients, address) = (Arc::<Clients>::default(), ([127, 0, 0, 1], 1).into());
+        let enter = |_| Held::nothing(&capacity, &clients, &clients.enter(address, address));
+        (0..count).map(enter).collect()
     }
 
-    impl Port {
-        fn new() -> Self {
-            Self { capacity: Capacity::new(&Memory::new(None)).into(), clients: Arc::default() }
-        }
-
-        fn enter(&self) -> Held {
-            let client = self.clients.enter(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 2).into());
-            Held::nothing(&self.capacity, &self.clients, &client)
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn answers_of_all_clients_are_bounded() {
-        let port = Port::new();
-        let mut clients: Vec<_> = (0..1_000).map(|_| port.enter()).collect();
+    #[tokio::test]
+    async fn replies_beyond_the_budget_count_as_overdraft() {
+        let mut clients = clients(30);
         let kept = clients.iter_mut().map(|it| usize::from(it.keep(MIB))).sum::<usize>();
-        assert_eq!(kept, ANSWERS_BYTES_MAX / MIB);
-        // Small replies need no reservation.
-        assert!(clients.iter_mut().skip(kept).all(|it| it.keep(SMALL_BYTES)));
-        // A client that reads some or all of its replies frees memory for others.
-        assert!(!clients[kept].keep(MIB / 2));
+        assert_eq!(kept, 16);
+        assert!(clients[0].is_overdrawn());
+        assert!(clients[kept..].iter_mut().all(|it| it.keep(SMALL_BYTES)));
+        assert!(!clients[0].is_overdrawn());
         assert!(clients[0].keep(MIB / 2) && clients[kept].keep(MIB / 2));
         clients.truncate(1);
-        assert!(clients[0].keep(0) && clients[0].keep(CLIENTS_ANSWERS_BYTES_MAX));
-        assert!(!clients[0].keep(CLIENTS_ANSWERS_BYTES_MAX + 1));
-        drop(clients);
-        assert_eq!(port.capacity.answers.available_permits(), ANSWERS_BYTES_MAX / PERMIT_BYTES);
+        assert_eq!(clients[0].capacity.held(), MIB / 2);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn who_reads_nothing_is_cut_off_for_those_who_wait() {
-        let port = Port::new();
-        let mut silent: Vec<_> = (0..2).map(|_| port.enter()).collect();
-        assert!(silent.iter_mut().all(|it| it.keep(CLIENTS_ANSWERS_BYTES_MAX)));
-        let mut client = port.enter();
-        let started = Instant::now();
-        let waited = async {
-            assert_eq!(client.wait_to_keep(MIB).await, Ok(()));
-            started.elapsed()
-        };
-        let (waited, ()) = tokio::join!(waited, async {
-            silent[0].client.cut_off().await;
-            silent.remove(0);
-        });
-        assert!((HOLD_MIN..2 * HOLD_MIN).contains(&waited), "{waited:?}");
+    #[tokio::test]
+    async fn holders_that_all_need_more_finish_in_turn() {
+        let mut clients = clients(16);
+        assert!(clients.iter_mut().all(|it| it.try_receive(MIB - COMMAND_HEADROOM_BYTES)));
+        let mut receive = |at: usize| clients[at].receive(COMMAND_BYTES_MAX).now_or_never();
+        assert_eq!([0, 1, 2].map(&mut receive), [Some(Ok(())), Some(Ok(())), None]);
+        clients[0].executed(0, 0);
+        assert_eq!(clients[2].receive(COMMAND_BYTES_MAX).now_or_never(), Some(Ok(())));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn who_waits_for_the_cluster_is_not_cut_off() {
-        let port = Port::new();
-        let mut clients = [port.enter(), port.enter()];
-        for client in &mut clients {
-            assert_eq!(client.receive(MIB).await, Ok(()));
+    #[tokio::test]
+    async fn only_a_slow_holder_stalls_and_only_while_others_wait() {
+        let [mut slow, mut steady, mut waiter] = clients(3).try_into().expect("three");
+        assert!(slow.keep(16 * MIB));
+        assert_eq!(steady.wait_to_keep(MIB).await, Ok(()));
+        for _ in 0..100 {
+            slow.transferred(100, STALL_CHECK_INTERVAL);
+            steady.transferred(32 << 10, STALL_CHECK_INTERVAL);
         }
-        clients[0].excuse();
-        tokio::time::advance(2 * HOLD_MIN).await;
-        port.clients.cut_slowest(2, HOLD_MIN);
-        let is_cut = |held: &Held| held.client.cut_off().now_or_never().is_some();
-        assert_eq!(clients.each_ref().map(is_cut), [false, true]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn large_commands_wait_for_room_and_long_ones_come_through() {
-        let port = Port::new();
-        let mut clients: Vec<_> = (0..=COMMANDS_BYTES_MAX / MIB).map(|_| port.enter()).collect();
-        let last = clients.len() - 1;
-        for client in &mut clients[..last] {
-            assert_eq!(client.receive(MIB).now_or_never(), Some(Ok(())));
-        }
-        // Stay within the task's cooperative budget.
-        tokio::task::yield_now().await;
-        assert_eq!(clients[last].receive(SMALL_BYTES).now_or_never(), Some(Ok(())));
-        assert_eq!(clients[last].receive(MIB).now_or_never(), None);
-        // All outgrow their reservations: some proceed, then the rest.
-        for client in &mut clients[..LONG_COMMANDS_MAX] {
-            assert_eq!(client.receive(MIB).now_or_never(), Some(Ok(())));
-            assert_eq!(client.receive(2 * MIB).now_or_never(), Some(Ok(())));
-            assert_eq!(client.receive(COMMAND_BYTES_MAX).now_or_never(), Some(Ok(())));
-        }
-        assert_eq!(clients[LONG_COMMANDS_MAX].receive(2 * MIB).now_or_never(), None);
-        clients[0].executed();
-        assert_eq!(clients[LONG_COMMANDS_MAX].receive(2 * MIB).now_or_never(), Some(Ok(())));
-        assert_eq!(clients[last].receive(MIB).now_or_never(), Some(Ok(())));
+        // The node was paused.
+        steady.transferred(0, Duration::from_secs(60));
+        assert!(!slow.is_stalling());
+        let mut wait = pin!(waiter.wait_to_keep(MIB));
+        assert_eq!(wait.as_mut().now_or_never(), None);
+        assert_eq!([slow.is_stalling(), steady.is_stalling()], [true, false]);
+        drop(slow);
+        assert_eq!(wait.await, Ok(()));
     }
 }

@@ -17,12 +17,6 @@ use tokio::time::Instant;
 use super::about::{SYNTAX_ERROR, too_many_for};
 use crate::access::DEFAULT_USER;
 
-/// Interval between scans for slow clients.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Stored by [`Client`] in place of a time: not set.
-const NOT: u64 = u64::MAX;
-
 /// The client disconnected, or its connection must close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the client has gone")]
@@ -39,8 +33,6 @@ pub(super) struct Clients {
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
     last: AtomicU64,
     refused: AtomicU64,
-    /// The time of the last scan for slow clients.
-    looked: AtomicU64,
 }
 
 /// A client.
@@ -52,8 +44,6 @@ pub(super) struct Client {
     local: SocketAddr,
     came: u64,
     asked: AtomicU64,
-    /// Since when it has held memory that others could use.
-    holds_since: AtomicU64,
     named: Mutex<Named>,
     must_leave: AtomicBool,
     is_cut: AtomicBool,
@@ -94,7 +84,6 @@ impl Default for Clients {
             connected: Mutex::default(),
             last: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            looked: AtomicU64::new(0),
         }
     }
 }
@@ -109,7 +98,6 @@ impl Clients {
             local,
             came: now,
             asked: AtomicU64::new(now),
-            holds_since: AtomicU64::new(NOT),
             named: Mutex::default(),
             must_leave: AtomicBool::new(false),
             is_cut: AtomicBool::new(false),
@@ -155,36 +143,6 @@ impl Clients {
     /// Records a client's request.
     pub(super) fn asks(&self, client: &Client) {
         client.asked.store(self.now(), Relaxed);
-    }
-
-    /// Records whether a client holds memory that others could use.
-    pub(super) fn holds(&self, client: &Client, holds: bool) {
-        if !holds {
-            client.holds_since.store(NOT, Relaxed);
-        } else if client.holds_since.load(Relaxed) == NOT {
-            client.holds_since.store(self.now(), Relaxed);
-        }
-    }
-
-    /// Disconnects up to `count` clients that have held memory longest, and for `at_least`.
-    pub(super) fn cut_slowest(&self, count: usize, at_least: Duration) {
-        let now = self.now();
-        let Some(latest) = now.checked_sub(millis(at_least)) else { return };
-        // Rate-limited: thousands may be waiting, and each scan visits every client.
-        if now < self.looked.load(Relaxed) + millis(LOOK_INTERVAL) {
-            return;
-        }
-        self.looked.store(now, Relaxed);
-        let connected = self.connected();
-        let since = |client: &Client| client.holds_since.load(Relaxed);
-        // Each time is read once: other threads change them meanwhile.
-        let all = connected.values().map(|client| (since(client), client));
-        let mut slow: Vec<_> = all.filter(|(at, it)| *at <= latest && !it.is_cut()).collect();
-        slow.sort_by_key(|(at, _)| *at);
-        for (_, client) in slow.into_iter().filter(|(at, it)| since(it) == *at).take(count) {
-            tracing::debug!(address = %client.address, "too slow while others wait: cut off");
-            client.cut();
-        }
     }
 
     /// Answers `CLIENT LIST`.
@@ -427,7 +385,6 @@ fn millis(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use tokio::time::advance;
 
     use super::*;
 
@@ -437,27 +394,6 @@ mod tests {
 
     fn words(text: &'static str) -> Vec<Bytes> {
         text.split_whitespace().map(Bytes::from).collect()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_slowest_is_cut_off_and_only_after_a_while() {
-        let clients = Clients::default();
-        let [idle, first, second] = [1, 2, 3].map(|port| enter(&clients, port));
-        clients.holds(&first, true);
-        advance(Duration::from_secs(1)).await;
-        clients.holds(&second, true);
-        // It counts from when it began.
-        clients.holds(&first, true);
-        clients.cut_slowest(1, Duration::from_secs(2));
-        assert!(!first.is_cut());
-        advance(Duration::from_secs(1)).await;
-        clients.cut_slowest(1, Duration::from_secs(2));
-        assert_eq!([idle.is_cut(), first.is_cut(), second.is_cut()], [false, true, false]);
-        assert_eq!(first.cut_off().now_or_never(), Some(()));
-        clients.holds(&second, false);
-        advance(Duration::from_secs(9)).await;
-        clients.cut_slowest(1, Duration::from_secs(2));
-        assert!(!second.is_cut() && !idle.is_cut(), "they hold nothing");
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,29 +5,38 @@
 //!    |                                                                          |
 //!    an idle client has no buffer                        a client that stops reading is dropped
 //! ```
+//!
+//! # Errors that clients retry
+//!
+//! Some clients resend a whole pipeline after `TRYAGAIN` and its like, which would repeat its other writes. The protocol
+//! does not mark the end of a pipeline, but its sender then waits for the replies. So a pipeline counts as ended when all
+//! input has been executed and no more has come. Only then, and only if it wrote nothing, are these codes sent.
 
 use std::cell::RefCell;
 use std::future::{pending, poll_fn};
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
+use futures_util::FutureExt;
 use steadfast_raft::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::capacity::{Held, SMALL_BYTES};
+use super::capacity::{Held, SMALL_BYTES, STALL_CHECK_INTERVAL};
 use super::clients::{Client, Disconnected};
-use super::parser::{Parser, ProtocolError, Request};
+use super::parser::{Parser, ProtocolError, Request, memory_bytes};
 use super::port::Port;
 use super::reply::Answers;
 use super::session::Session;
 
 /// How long a client may leave its replies unread.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the rest of a pipeline may lag behind its start: enough for TCP to resend a lost segment.
+const PIPELINE_GAP_MAX: Duration = Duration::from_millis(250);
 /// Most bytes per read, unless an argument is known to be longer.
 const READ_BYTES: usize = 64 << 10;
 /// Timeout per read while draining input at the end: closing a socket with unread bytes can lose the last reply.
@@ -48,6 +57,10 @@ pub(super) struct Wire<S> {
     input: BytesMut,
     pub(super) answers: Answers,
     pub(super) held: Held,
+    /// Whether a write of the current pipeline was or may have been applied.
+    pub(super) has_written: bool,
+    /// When input last arrived.
+    read_at: Instant,
     /// Whether reading has ended: the node is stopping, and all replies are sent.
     is_done: bool,
 }
@@ -65,9 +78,16 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let held = Held::nothing(&port.capacity, &port.clients, &client);
-    let (input, answers) = (BytesMut::new(), Answers::default());
-    let mut wire =
-        Wire { stream, client: Arc::clone(&client), input, answers, held, is_done: false };
+    let mut wire = Wire {
+        stream,
+        client: Arc::clone(&client),
+        input: BytesMut::new(),
+        answers: Answers::default(),
+        held,
+        has_written: false,
+        read_at: Instant::now(),
+        is_done: false,
+    };
     let mut session = Session::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
@@ -84,12 +104,12 @@ where
 {
     let mut parser = Parser::default();
     loop {
-        let Received { requests, broken } = parse_requests(&mut parser, &mut wire.input, session);
+        let Received { requests, broken } = wire.parse(&mut parser, session.needs_login());
         let was_silent = requests.is_empty();
         if !was_silent {
             port.clients.asks(&wire.client);
             session.execute(requests, wire).await?;
-            wire.held.executed();
+            wire.held.executed(parser.held_bytes(), session.transaction.park());
         }
         if let Some(error) = broken {
             session.refuse(&format!("ERR {error}"), wire);
@@ -107,15 +127,46 @@ where
         }
         let deadline = session.login_deadline();
         if !wire.answers.is_empty() {
+            wire.detect_end_of_pipeline(&parser).await;
             before(deadline, wire.send(0)).await?;
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
-            let has_messages = session.write_replies(wire);
-            wire.held.receive(parser.holds()).await?;
-            before(deadline, wire.read(parser.lacks(), session.messages_ready(has_messages)))
-                .await?;
+            before(deadline, receive(wire, session, &parser)).await?;
         }
     }
+}
+
+/// Waits for what the parser lacks, memory or input, or for a message to push.
+async fn receive<S: AsyncRead + Unpin>(
+    wire: &mut Wire<S>,
+    session: &mut Session,
+    parser: &Parser,
+) -> Result<(), Disconnected> {
+    if !wire.held.has_room_for(parser.needed_bytes()) {
+        return wire.held.receive(parser.needed_bytes()).await;
+    }
+    let has_messages = session.write_replies(wire);
+    let is_between_commands = parser.is_idle() && wire.input.is_empty();
+    let started = Instant::now();
+    let bytes = wire.read(parser.lacks(), session.messages_ready(has_messages)).await?;
+    let now = Instant::now();
+    if 0 < bytes {
+        wire.read_at = now;
+    }
+    if 0 < bytes || !is_between_commands {
+        wire.held.transferred(bytes, now - started);
+    }
+    if is_between_commands {
+        // Only an open transaction can hold memory then, and the connection can do without that.
+        if bytes == 0 && wire.held.is_awaited() || wire.held.is_stalling() {
+            session.transaction.park_or_abort();
+            wire.held.executed(0, session.transaction.park());
+        }
+    } else if wire.held.is_stalling() {
+        tracing::debug!(address = %wire.client.address(), "sends too slowly while others wait");
+        return Err(Disconnected);
+    }
+    Ok(())
 }
 
 /// Runs a step, unless the login deadline passes first.
@@ -130,56 +181,91 @@ async fn before(
     }
 }
 
-/// Parses buffered commands; one at a time before login, since the first may authenticate the client.
-fn parse_requests(parser: &mut Parser, input: &mut BytesMut, session: &Session) -> Received {
-    let mut received = Received::default();
-    let needs_login = session.needs_login();
-    let most = if needs_login { 1 } else { limits::BATCH_CALLS_MAX };
-    while received.requests.len() < most {
-        match parser.next(input, needs_login) {
-            Ok(Some(request)) => received.requests.push(request),
-            Ok(None) => break,
-            Err(error) => {
-                received.broken = Some(error);
-                break;
+impl<S: AsyncRead + Unpin> Wire<S> {
+    /// Parses as many buffered commands as there is memory for; one at a time before login, since the first may
+    /// authenticate the client.
+    fn parse(&mut self, parser: &mut Parser, needs_login: bool) -> Received {
+        let mut received = Received::default();
+        let most = if needs_login { 1 } else { limits::BATCH_CALLS_MAX };
+        while received.requests.len() < most {
+            let room_bytes = self.held.command_room_bytes();
+            match parser.next(&mut self.input, needs_login, room_bytes) {
+                Ok(Some(request)) => {
+                    if let Request::Command(words) = &request {
+                        self.held.count_command(memory_bytes(words));
+                    }
+                    received.requests.push(request);
+                }
+                Ok(None) => {
+                    let needed_bytes = parser.needed_bytes();
+                    if needed_bytes <= room_bytes || !self.held.try_receive(needed_bytes) {
+                        break;
+                    }
+                }
+                Err(error) => {
+                    received.broken = Some(error);
+                    break;
+                }
             }
         }
+        if self.input.is_empty() {
+            // An idle connection needs no input buffer.
+            self.input = BytesMut::new();
+        }
+        received
     }
-    received
-}
 
-impl<S: AsyncRead + Unpin> Wire<S> {
-    /// Waits for more input, or for a message to push. Fails at the end of input.
+    /// Waits for more input and returns its length; 0 if there is a message to push, or if it is time to check for a
+    /// stall. Fails at the end of input.
     async fn read(
         &mut self,
         lacking: usize,
         messages_ready: impl Future<Output = ()>,
-    ) -> Result<(), Disconnected> {
+    ) -> Result<usize, Disconnected> {
         if self.is_done {
             return Err(Disconnected);
         }
-        let Self { stream, input, client, .. } = self;
-        if input.is_empty() {
-            // An idle connection needs no input buffer.
-            *input = BytesMut::new();
-        }
+        let Self { stream, input, client, held, .. } = self;
         let read = async {
-            if lacking <= READ_BYTES {
+            if lacking == 0 || input.len() + lacking <= READ_BYTES {
                 return by_scratch(stream, |read| input.extend_from_slice(read)).await;
             }
+            // A long argument ends its buffer, so that later commands do not keep that alive.
             input.reserve(lacking);
-            stream.read_buf(input).await
+            stream.read_buf(&mut input.limit(lacking)).await
         };
         tokio::select! {
             biased;
-            read = read => if matches!(read, Ok(read) if 0 < read) { Ok(()) } else { Err(Disconnected) },
+            read = read => read.ok().filter(|bytes| 0 < *bytes).ok_or(Disconnected),
             () = client.must_leave() => Err(Disconnected),
-            () = messages_ready => Ok(()),
+            () = messages_ready => Ok(0),
+            () = async { sleep(STALL_CHECK_INTERVAL).await }, if !held.is_empty() => Ok(0),
         }
     }
-}
 
-impl<S: AsyncRead + Unpin> Wire<S> {
+    /// Checks whether the unsent replies are the last of their pipeline, and if so whether it may be resent.
+    async fn detect_end_of_pipeline(&mut self, parser: &Parser) {
+        let may_retry = self.answers.has_retry_codes() && !self.has_written;
+        if !(may_retry || self.has_written) || !parser.is_idle() || !self.input.is_empty() {
+            return;
+        }
+        let Self { stream, input, .. } = self;
+        let more = by_scratch(stream, |read| input.extend_from_slice(read));
+        let more = if may_retry {
+            timeout_at(self.read_at + PIPELINE_GAP_MAX, more).await.ok()
+        } else {
+            more.now_or_never()
+        };
+        // The next read meets an error, or the end of input, again.
+        if matches!(more, Some(Ok(1..))) {
+            self.read_at = Instant::now();
+        } else if may_retry {
+            self.answers.allow_retry();
+        } else {
+            self.has_written = false;
+        }
+    }
+
     /// Returns when a client that is waiting for a reply disconnects. Input is buffered meanwhile, up to the
     /// small-buffer limit; if a client sends more than that, its disconnect goes unnoticed.
     pub(super) async fn gone(&mut self) -> Disconnected {
@@ -214,16 +300,35 @@ impl<S: AsyncWrite + Unpin> Wire<S> {
     /// or is disconnected.
     pub(super) async fn send(&mut self, kept: usize) -> Result<(), Disconnected> {
         while !self.answers.is_empty() {
-            let sent = timeout(WRITE_TIMEOUT, self.answers.send(&mut self.stream));
-            tokio::select! {
-                biased;
-                sent = sent => if !matches!(sent, Ok(Ok(()))) { return Err(Disconnected) },
-                () = self.client.cut_off() => return Err(Disconnected),
+            let mut sending = pin!(self.answers.send(&mut self.stream));
+            let mut stalled = Duration::ZERO;
+            loop {
+                let started = Instant::now();
+                let bytes = tokio::select! {
+                    biased;
+                    sent = &mut sending => sent.or(Err(Disconnected))?,
+                    () = self.client.cut_off() => return Err(Disconnected),
+                    () = async { sleep(STALL_CHECK_INTERVAL).await } => 0,
+                };
+                self.held.transferred(bytes, started.elapsed());
+                if self.held.is_stalling() || WRITE_TIMEOUT <= stalled {
+                    tracing::debug!(address = %self.client.address(), "reads too slowly");
+                    return Err(Disconnected);
+                }
+                if 0 < bytes {
+                    break;
+                }
+                stalled += STALL_CHECK_INTERVAL;
             }
         }
         self.held.keep(kept);
         self.is_done = self.client.is_dismissed();
         Ok(())
+    }
+
+    /// Does the same if the replies are large.
+    pub(super) async fn send_if_large(&mut self, kept: usize) -> Result<(), Disconnected> {
+        if SMALL_BYTES < self.answers.len() { self.send(kept).await } else { Ok(()) }
     }
 }
 

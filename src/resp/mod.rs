@@ -3,15 +3,18 @@
 //! ```text
 //!   connection   bytes -> commands -> replies -> bytes       one task per client
 //!     parser       bytes -> arguments
-//!     session      connection state, and the commands handled there: HELLO, MULTI, CLIENT
-//!     pipeline     arguments -> operations of `steadfast_raft::data`, batched by shard -> replies
+//!     session      connection state, and the commands handled there: HELLO, CLIENT
+//!     transaction  WATCH, MULTI, EXEC
+//!     pipeline     operations of `steadfast_raft::data` -> replies, in order
+//!       batch      one shard's commands in one request
+//!       split      commands about several slots: MGET and similar
 //!     pop          blocking pops: BLPOP and similar
 //!     reply        replies -> bytes
 //!     subscriptions  the client's subscriptions and their messages
 //!   port         state shared by connections
 //!     clients      connected clients
 //!     wait_queues  blocked clients, in arrival order
-//!     capacity     memory budgets for large requests and replies
+//!     capacity     memory budgets for requests, replies and open transactions
 //!     stats        call counts and latencies: SLOWLOG, LATENCY
 //!   connection_commands  the commands that are not data operations
 //!     about        COMMAND, CONFIG
@@ -44,6 +47,7 @@ use crate::tls::{self, Stream, Tls};
 
 mod about;
 mod acl;
+mod batch;
 mod capacity;
 mod clients;
 mod cluster;
@@ -59,8 +63,10 @@ mod pop;
 mod port;
 mod reply;
 mod session;
+mod split;
 mod stats;
 mod subscriptions;
+mod transaction;
 mod wait_queues;
 
 /// Most connections, if the file descriptor limit allows. Further ones get an error.

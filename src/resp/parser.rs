@@ -20,6 +20,12 @@ const LINE_BYTES_MAX: usize = 64 << 10;
 const SKIPPED_BYTES_MAX: i64 = 512 << 20;
 /// Most memory for one command's arguments.
 pub(super) const COMMAND_BYTES_MAX: usize = 8 << 20;
+/// Memory that an argument takes besides its bytes: its place in a growing list, or an allocation of its own.
+const WORD_OVERHEAD_BYTES: usize = 2 * size_of::<Bytes>();
+/// Memory that a command takes besides its arguments, on its way through a pipeline.
+const COMMAND_OVERHEAD_BYTES: usize = 256;
+/// Most bytes kept of the name of a command that is discarded.
+const NAME_BYTES_MAX: usize = 32;
 /// Most arguments, and longest argument, before authentication.
 const ANONYMOUS_WORDS_MAX: i64 = 10;
 const ANONYMOUS_WORD_BYTES_MAX: i64 = 16 << 10;
@@ -30,7 +36,16 @@ pub(super) enum Request {
     /// A parsed command, not yet validated. Never empty.
     Command(Vec<Bytes>),
     /// The command or one argument was too large, and was discarded.
-    TooLarge,
+    TooLarge { name: Bytes },
+}
+
+/// Returns the memory that a command with these words takes.
+pub(super) fn memory_bytes(words: &[Bytes]) -> usize {
+    command_memory_bytes(words.len(), words.iter().map(Bytes::len).sum())
+}
+
+fn command_memory_bytes(words: usize, bytes: usize) -> usize {
+    COMMAND_OVERHEAD_BYTES + words * WORD_OVERHEAD_BYTES + bytes
 }
 
 /// The stream cannot be read any further.
@@ -48,11 +63,14 @@ pub(super) struct Parser {
     words: Vec<Bytes>,
     /// Arguments still to be read.
     left: usize,
-    /// Memory used by the arguments so far.
+    /// Bytes of the arguments so far.
     bytes: usize,
     /// Bytes to throw away next.
     skip: usize,
-    too_large: bool,
+    /// The name of the command, if it is being discarded.
+    too_large: Option<Bytes>,
+    /// The memory that the command takes with its next argument, if that is known.
+    needs: usize,
     /// Bytes missing from the current argument, if its length is known.
     lacks: usize,
     /// Bytes of the current line already searched for its end.
@@ -60,13 +78,15 @@ pub(super) struct Parser {
 }
 
 impl Parser {
-    /// Parses the next command from the front of `input`. `None`: more input is needed.
+    /// Parses the next command from the front of `input`. `None`: more input is needed, or more than `room_bytes` of
+    /// memory: see [`Parser::needed_bytes`].
     pub(super) fn next(
         &mut self,
         input: &mut BytesMut,
         needs_login: bool,
+        room_bytes: usize,
     ) -> Result<Option<Request>, ProtocolError> {
-        self.lacks = 0;
+        (self.lacks, self.needs) = (0, 0);
         loop {
             if 0 < self.skip {
                 let skipped = self.skip.min(input.len());
@@ -76,15 +96,16 @@ impl Parser {
                     return Ok(None);
                 }
             }
-            if self.left == 0 && (!self.words.is_empty() || self.too_large) {
+            if self.left == 0 && (!self.words.is_empty() || self.too_large.is_some()) {
                 let Self { words, too_large, .. } = std::mem::take(self);
-                let request = if too_large { Request::TooLarge } else { Request::Command(words) };
+                let request =
+                    too_large.map_or(Request::Command(words), |name| Request::TooLarge { name });
                 return Ok(Some(request));
             }
             let went_on = if 0 < self.left {
-                self.next_word(input, needs_login)?
+                self.next_word(input, needs_login, room_bytes)?
             } else {
-                self.begin(input, needs_login)?
+                self.begin(input, needs_login, room_bytes)?
             };
             if !went_on {
                 return Ok(None);
@@ -97,15 +118,30 @@ impl Parser {
         self.lacks
     }
 
-    /// Returns the current command's memory use, including that argument.
-    pub(super) fn holds(&self) -> usize {
-        self.bytes + self.lacks
+    /// Returns the memory that the current command takes so far.
+    pub(super) fn held_bytes(&self) -> usize {
+        if self.words.is_empty() { 0 } else { command_memory_bytes(self.words.len(), self.bytes) }
+    }
+
+    /// Returns the memory that it needs to go on.
+    pub(super) fn needed_bytes(&self) -> usize {
+        self.needs.max(self.held_bytes())
+    }
+
+    /// Whether no command has been begun.
+    pub(super) fn is_idle(&self) -> bool {
+        self.left == 0 && self.skip == 0
     }
 
     /// Reads a command's first line, skipping an empty one.
-    fn begin(&mut self, input: &mut BytesMut, needs_login: bool) -> Result<bool, ProtocolError> {
+    fn begin(
+        &mut self,
+        input: &mut BytesMut,
+        needs_login: bool,
+        room_bytes: usize,
+    ) -> Result<bool, ProtocolError> {
         if input.first() != Some(&b'*') {
-            let Some(line) = self.take_typed(input)? else { return Ok(false) };
+            let Some(line) = self.take_typed(input, room_bytes)? else { return Ok(false) };
             let unbalanced = ProtocolError::Wrong("unbalanced quotes in request");
             self.words = typed_words(&line).ok_or(unbalanced)?;
             return Ok(true);
@@ -130,6 +166,7 @@ impl Parser {
         &mut self,
         input: &mut BytesMut,
         needs_login: bool,
+        room_bytes: usize,
     ) -> Result<bool, ProtocolError> {
         let Some((len, line)) = self.length(input, "too big bulk count string")? else {
             return Ok(false);
@@ -143,12 +180,21 @@ impl Parser {
             return Err(ProtocolError::Wrong("unauthenticated bulk length"));
         }
         let len = usize::try_from(len).expect("it is not negative");
-        let bytes = self.bytes + len + size_of::<Bytes>();
-        if self.too_large || limits::VALUE_BYTES_MAX < len || COMMAND_BYTES_MAX < bytes {
+        let (words, bytes) = (self.words.len() + 1, self.bytes + len);
+        let is_too_large =
+            limits::VALUE_BYTES_MAX < len || COMMAND_BYTES_MAX < bytes + words * size_of::<Bytes>();
+        if self.too_large.is_some() || is_too_large {
             input.advance(line);
-            (self.too_large, self.skip) = (true, len + 2);
-            self.words = Vec::new();
+            let words = std::mem::take(&mut self.words);
+            let name =
+                words.first().map_or(&[][..], |name| &name[..name.len().min(NAME_BYTES_MAX)]);
+            self.too_large.get_or_insert_with(|| Bytes::copy_from_slice(name));
+            (self.skip, self.needs) = (len + 2, 0);
         } else {
+            self.needs = command_memory_bytes(words, bytes);
+            if room_bytes < self.needs {
+                return Ok(false);
+            }
             if input.len() < line + len + 2 {
                 self.lacks = line + len + 2 - input.len();
                 return Ok(false);
@@ -179,10 +225,19 @@ impl Parser {
     }
 
     /// Takes an inline command off the front of `input`. Terminals may omit the `\r`.
-    fn take_typed(&mut self, input: &mut BytesMut) -> Result<Option<BytesMut>, ProtocolError> {
+    fn take_typed(
+        &mut self,
+        input: &mut BytesMut,
+        room_bytes: usize,
+    ) -> Result<Option<BytesMut>, ProtocolError> {
         let Some(end) = self.find(b'\n', input, "too big inline request")? else {
             return Ok(None);
         };
+        let words_max = input[..end].split(u8::is_ascii_whitespace).count();
+        self.needs = command_memory_bytes(words_max, end);
+        if room_bytes < self.needs {
+            return Ok(None);
+        }
         self.searched = 0;
         let mut line = input.split_to(end);
         input.advance(1);
@@ -300,13 +355,13 @@ mod tests {
         for piece in pieces {
             input.extend_from_slice(piece);
             loop {
-                match parser.next(&mut input, needs_login) {
+                match parser.next(&mut input, needs_login, usize::MAX) {
                     Ok(Some(Request::Command(words))) => {
                         assert!(!words.is_empty());
                         let words = words.iter().map(|word| word.escape_ascii().to_string());
                         requests.push(words.collect::<Vec<_>>().join("|"));
                     }
-                    Ok(Some(Request::TooLarge)) => requests.push("too large".to_owned()),
+                    Ok(Some(Request::TooLarge { .. })) => requests.push("too large".to_owned()),
                     Ok(None) => break,
                     Err(error) => return (requests, Some(error)),
                 }
@@ -391,6 +446,18 @@ mod tests {
             [format!("*{words}\r\n"), "$0\r\n\r\n".repeat(words), "PING\r\n".into()].concat();
         let found = read(stream.as_bytes().chunks(60_000), false);
         assert_eq!(found, (vec!["too large".into(), "PING".into()], None));
+    }
+
+    #[test]
+    fn nothing_is_parsed_beyond_the_room() {
+        let inline = "a ".repeat(10_000) + "\n";
+        for stream in [format!("*10000\r\n{}", "$0\r\n\r\n".repeat(10_000)), inline] {
+            let (mut parser, mut input) = (Parser::default(), BytesMut::from(&stream[..]));
+            assert_eq!(parser.next(&mut input, false, 5_000), Ok(None));
+            assert!(parser.held_bytes() <= 5_000 && 5_000 < parser.needed_bytes());
+            let request = parser.next(&mut input, false, 1 << 20);
+            assert!(matches!(request, Ok(Some(Request::Command(words))) if words.len() == 10_000));
+        }
     }
 
     /// Cuts a stream anywhere.

@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::{Client, Disconnected};
 use super::connection::Wire;
+use super::parser::memory_bytes;
 use super::port::Port;
 use super::session::Session;
 use super::wait_queues::Place;
@@ -134,6 +135,11 @@ impl Pop {
             Ok(Some(answer)) => return Ok(answer),
             Err(error) => return Ok(self.failure(&error)),
         }
+        // The call is also copied into the queues of its keys.
+        if !wire.held.park_commands(2 * memory_bytes(&self.call.words)) {
+            let why = "OOM the node has no memory left for blocked commands; wait for fewer keys, or try again later";
+            return Ok(Output::Failed(why.to_owned()));
+        }
         // Flush earlier replies before blocking.
         wire.send(0).await?;
         let place = match Place::new(&self.port, &self.wait) {
@@ -155,7 +161,7 @@ impl Pop {
             match place.pop(self.take(call)).await {
                 Ok(None) => self.saw_nothing |= self.wait.awaited.len() == 1,
                 Ok(Some(answer)) => return Ok(answer),
-                Err(error) if may_pass(&error) => sleep(RETRY_PAUSE).await,
+                Err(error) if is_transient(&error) => sleep(RETRY_PAUSE).await,
                 Err(error) => return Ok(self.failure(&error)),
             }
             place.end_turn();
@@ -251,7 +257,7 @@ impl Pop {
 }
 
 /// Whether a pop was certainly not applied and may succeed later, so a blocked client can retry.
-fn may_pass(error: &RequestError) -> bool {
+fn is_transient(error: &RequestError) -> bool {
     match error {
         RequestError::Unknown(_) | RequestError::Elsewhere(_) => false,
         RequestError::NotApplied(why) => match why {

@@ -12,6 +12,10 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 const SHARED_BYTES_MIN: usize = 8 << 10;
 /// Most buffers per vectored write.
 const PIECES_MAX: usize = 16;
+/// The error codes on which clients resend by themselves: some a whole pipeline.
+const RETRY_CODES: [&str; 3] = ["TRYAGAIN ", "CLUSTERDOWN ", "LOADING "];
+/// The code that replaces them where that could repeat a write.
+const NO_RETRY_CODE: &[u8] = b"-NOTAPPLIED ";
 
 /// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,6 +34,8 @@ pub(super) struct Answers {
     /// The bytes of `pieces`.
     bytes: usize,
     last: BytesMut,
+    /// The pieces that hold [`NO_RETRY_CODE`] until [`Answers::allow_retry`], and the codes that they stand for.
+    retry_codes: Vec<(usize, &'static str)>,
 }
 
 impl Answers {
@@ -84,7 +90,8 @@ impl Answers {
                 self.put_count(if is_map { b'%' } else { b'*' }, pairs.len());
                 self.put_pairs(pairs, protocol, !is_map);
             }
-            Output::Failed(text) | Output::Error(text) => self.put_text(b'-', text),
+            Output::Failed(text) => self.put_failure(text),
+            Output::Error(text) => self.put_text(b'-', text),
             Output::Publishing(answer, _) => self.put(answer, protocol),
         }
     }
@@ -100,6 +107,31 @@ impl Answers {
         match protocol {
             Protocol::Resp2 => self.last.put_slice(b"*-1\r\n"),
             Protocol::Resp3 => self.put(&Output::Nil, protocol),
+        }
+    }
+
+    /// Appends an error, with a code that clients do not retry on.
+    fn put_failure(&mut self, text: &str) {
+        let Some(code) = RETRY_CODES.into_iter().find(|code| text.starts_with(code)) else {
+            return self.put_text(b'-', text);
+        };
+        self.cut();
+        self.retry_codes.push((self.pieces.len(), code));
+        self.bytes += NO_RETRY_CODE.len();
+        self.pieces.push_back(Bytes::from_static(NO_RETRY_CODE));
+        self.put_line(&text[code.len()..]);
+    }
+
+    /// Whether some are errors that a client could retry.
+    pub(super) fn has_retry_codes(&self) -> bool {
+        !self.retry_codes.is_empty()
+    }
+
+    /// Gives these errors their own codes, once it is safe to resend their whole pipeline.
+    pub(super) fn allow_retry(&mut self) {
+        for (at, code) in std::mem::take(&mut self.retry_codes) {
+            self.pieces[at] = format!("-{code}").into();
+            self.bytes = self.bytes + self.pieces[at].len() - NO_RETRY_CODE.len();
         }
     }
 
@@ -152,10 +184,14 @@ impl Answers {
         self.last.put_slice(b"\r\n");
     }
 
-    /// Appends a line. It may contain client text, so line breaks become spaces.
     fn put_text(&mut self, kind: u8, text: &str) {
-        let is_end = |byte: u8| matches!(byte, b'\r' | b'\n');
         self.last.put_u8(kind);
+        self.put_line(text);
+    }
+
+    /// Appends a line. It may contain client text, so line breaks become spaces.
+    fn put_line(&mut self, text: &str) {
+        let is_end = |byte: u8| matches!(byte, b'\r' | b'\n');
         self.last.extend(text.bytes().map(|byte| if is_end(byte) { b' ' } else { byte }));
         self.last.put_slice(b"\r\n");
     }
@@ -176,8 +212,9 @@ impl Answers {
         }
     }
 
-    /// Sends some of them. Cancel-safe.
-    pub(super) async fn send(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    /// Sends some of them, and returns how many bytes. Cancel-safe.
+    pub(super) async fn send(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<usize> {
+        self.retry_codes = Vec::new();
         let last = Some(&self.last[..]).filter(|last| !last.is_empty());
         let pieces = self.pieces.iter().map(|piece| &piece[..]).chain(last);
         let (mut slices, mut count) = ([IoSlice::new(&[]); PIECES_MAX], 0);
@@ -185,7 +222,8 @@ impl Answers {
             *slice = IoSlice::new(piece);
             count += 1;
         }
-        let mut sent = to.write_vectored(&slices[..count]).await?;
+        let written = to.write_vectored(&slices[..count]).await?;
+        let mut sent = written;
         if sent == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
@@ -204,7 +242,7 @@ impl Answers {
             self.last = BytesMut::new();
             to.flush().await?;
         }
-        Ok(())
+        Ok(written)
     }
 }
 
@@ -226,7 +264,7 @@ pub(super) fn count(count: impl TryInto<i64>) -> Output {
 /// Returns the error reply for a failed command.
 ///
 /// Clients retry automatically after `TRYAGAIN`, `CLUSTERDOWN` and `LOADING`, so these are used only if the
-/// command was certainly not applied.
+/// command was certainly not applied. In a pipeline, [`Answers`] may withhold them even then.
 pub(super) fn failure(error: &RequestError) -> Output {
     Output::Failed(match error {
         RequestError::Unknown(why) => {

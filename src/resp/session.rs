@@ -1,37 +1,33 @@
 //! A connection's state, and the commands that it handles itself.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::args::{Arity, NOT_AN_INTEGER, database, integer, wrong_number_for};
+use steadfast_raft::data::args::{NOT_AN_INTEGER, database, integer, wrong_number_for};
 use steadfast_raft::data::wait::Wait;
 use steadfast_raft::data::{Failure, Keys, Operation};
 use steadfast_raft::limits;
 use steadfast_raft::node::api::Consistency;
-use steadfast_raft::node::call::CROSSSLOT;
-use steadfast_raft::types::{Key, Revision, Slot};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
 use super::about::REDIS_VERSION;
-use super::capacity::SMALL_BYTES;
+use super::batch::Sender;
 use super::clients::{Client, Disconnected, Named};
 use super::connection::Wire;
 use super::connection_commands::ConnectionCommand;
 use super::parser::Request;
-use super::pipeline::{Joined, NoRoom, Pipeline, Sender};
+use super::pipeline::{NoRoom, Pipeline};
 use super::port::Port;
 use super::reply::{Protocol, count, map, text};
+use super::split::{Split, split};
 use super::subscriptions::{Change, Subscriptions};
+use super::transaction::Transaction;
 use super::{about, acl, cluster, functions, info, keys, permissions, pop, subscriptions};
 use crate::access::audit::Actor;
 use crate::access::{self, Login, LoginError};
-
-/// An operation and its arguments: one part of a split command.
-type Part = (u16, Vec<Bytes>);
 
 /// Most bytes of a name that a client gives itself.
 const NAME_BYTES_MAX: usize = 1 << 10;
@@ -50,22 +46,9 @@ pub(super) struct Session {
     /// When an unauthenticated client must have logged in.
     login_deadline: Option<Instant>,
     consistency: Consistency,
-    /// The transaction being queued.
-    queue: Option<Queue>,
-    watched: Vec<(Key, Revision)>,
+    pub(super) transaction: Transaction,
     subscriptions: Subscriptions,
     quit: bool,
-}
-
-/// Commands of a transaction.
-#[derive(Debug, Default)]
-struct Queue {
-    calls: Vec<Call>,
-    /// Connection commands to run after the others, with the positions of their replies.
-    own: Vec<(usize, Vec<Bytes>)>,
-    bytes: usize,
-    /// Whether one was rejected, which aborts them all.
-    broken: bool,
 }
 
 /// How to execute a command.
@@ -75,7 +58,7 @@ enum Dispatch {
     /// Alone, blocking if necessary.
     Waiting(Call, Wait),
     /// In parts.
-    Split(Joined, Vec<Call>),
+    Split(Split),
     /// Not at all.
     Refused(Failure),
     /// By the connection, after all earlier commands have their replies.
@@ -88,6 +71,7 @@ impl Session {
         let login_deadline = port.node.token().is_set().then(|| Instant::now() + LOGIN_TIMEOUT);
         *client.named() = Named { protocol: 2, ..Named::default() };
         let subscriptions = Subscriptions::none(&port, &client);
+        let transaction = Transaction::none(&port);
         Self {
             port,
             client,
@@ -95,8 +79,7 @@ impl Session {
             login,
             login_deadline,
             consistency: Consistency::default(),
-            queue: None,
-            watched: Vec::new(),
+            transaction,
             subscriptions,
             quit: false,
         }
@@ -115,7 +98,7 @@ impl Session {
     fn log_out_if_revoked(&mut self) {
         if !self.needs_login() && !self.login.is_valid() {
             self.login_deadline = Some(Instant::now() + LOGIN_TIMEOUT);
-            self.abort_transaction();
+            self.transaction.abort();
         }
     }
 
@@ -136,7 +119,7 @@ impl Session {
 
     /// Whether commands run as they arrive: the client is logged in and not queueing a transaction.
     fn is_free(&self) -> bool {
-        !self.needs_login() && self.queue.is_none()
+        !self.needs_login() && !self.transaction.is_open()
     }
 
     /// Whether the client is in RESP2 subscriber mode, where it could not tell replies from messages.
@@ -175,53 +158,37 @@ impl Session {
         self.log_out_if_revoked();
         let mut pipeline = Pipeline::default();
         for request in requests {
-            let asked = match request {
-                Request::Command(words) => self.sort(words),
-                Request::TooLarge => self.too_large(),
+            let dispatch = match request {
+                Request::Command(words) => self.dispatch(words),
+                Request::TooLarge { name } => self.too_large(&name),
             };
-            match asked {
-                Dispatch::Together(call) => pipeline.call(call),
-                Dispatch::Split(joined, calls) => pipeline.split(joined, calls),
+            match dispatch {
+                Dispatch::Together(call) => {
+                    // The name of a script or function has become its source, which was not counted.
+                    let source_bytes = call.script().map_or(0, |script| script.text.len());
+                    pipeline.call(call);
+                    if source_bytes == 0 || wire.held.try_receive(source_bytes) {
+                        wire.held.count_command(source_bytes);
+                    } else {
+                        self.finish(&mut pipeline, wire).await?;
+                    }
+                }
+                Dispatch::Split(split) => pipeline.split(split),
+                Dispatch::Refused(why) => pipeline.answered(why.into()),
                 Dispatch::Waiting(call, wait) => {
                     // Later commands wait too.
                     self.finish(&mut pipeline, wire).await?;
+                    wire.send_if_large(0).await?;
                     let answer = Box::pin(pop::pop(&call, wait, self, wire)).await?;
-                    wire.held.keep(answer.bytes());
-                    if answer == Output::Nil {
-                        wire.answers.put_no_list(self.protocol);
-                    } else {
-                        wire.answers.put(&answer, self.protocol);
-                    }
+                    wire.has_written |= call.writes() && may_be_applied(&answer);
+                    self.reply(&answer, true, wire);
                 }
-                Dispatch::Refused(why) => pipeline.answered(why.into()),
                 Dispatch::Own(words) => {
                     // A connection command runs after the commands before it.
                     self.finish(&mut pipeline, wire).await?;
-                    // Check again: the client controls how long that took.
-                    if let Err(why) = self.permit(&words) {
-                        self.abort_transaction();
-                        pipeline.answered(why.into());
-                        continue;
-                    }
-                    if let Some(change) = Change::asked(&words).filter(|_| self.is_free()) {
-                        let (names, protocol) = (&words[1..], self.protocol);
-                        let changed = self.subscriptions.change(change, names, protocol, wire);
-                        Box::pin(changed).await?;
-                        self.port.stats().answered();
-                        continue;
-                    }
-                    let answer = Box::pin(self.command(&words)).await;
-                    self.port.stats().answered();
+                    Box::pin(self.execute_own(&words, wire)).await?;
                     if self.quit {
-                        wire.answers.put(&answer, self.protocol);
                         return Ok(());
-                    }
-                    wire.held.keep(answer.bytes());
-                    if answer == Output::Nil && words[0].eq_ignore_ascii_case(b"EXEC") {
-                        // A watched key has changed.
-                        wire.answers.put_no_list(self.protocol);
-                    } else {
-                        wire.answers.put(&answer, self.protocol);
                     }
                 }
             }
@@ -229,24 +196,29 @@ impl Session {
         self.finish(&mut pipeline, wire).await
     }
 
-    /// Executes and replies to all pending commands. Large output is flushed at once.
+    /// Executes the pending commands, and appends their replies.
     async fn finish(
         &self,
         pipeline: &mut Pipeline,
         wire: &mut Wire<impl AsyncWrite + Unpin>,
     ) -> Result<(), Disconnected> {
         while !pipeline.is_executed() {
-            let sender = Sender {
-                client: &self.client,
-                node: &self.login.node,
-                consistency: self.consistency,
-            };
-            let round = pipeline.round(&self.port, sender, &mut wire.held).await;
-            pipeline.write_replies(&mut wire.answers, self.protocol);
-            if SMALL_BYTES < wire.answers.len() || round.is_err() {
-                wire.send(pipeline.bytes()).await?;
+            wire.send_if_large(pipeline.bytes()).await?;
+            if wire.held.is_overdrawn()
+                && let Some(bytes) = pipeline.throttle()
+            {
+                wire.held.wait_to_keep(pipeline.bytes() + bytes).await?;
             }
+            // A stale read could miss a write of its own pipeline, or a change that `WATCH` has already seen.
+            let must_be_fresh = wire.has_written || self.transaction.is_watching();
+            let consistency =
+                if must_be_fresh { Consistency::Linearizable } else { self.consistency };
+            let sender = Sender { client: &self.client, node: &self.login.node, consistency };
+            let round = pipeline.round(&self.port, sender, &mut wire.held).await;
+            wire.has_written |= pipeline.has_written();
+            pipeline.write_replies(&mut wire.answers, self.protocol);
             if let Err(NoRoom(bytes)) = round {
+                wire.send(pipeline.bytes()).await?;
                 wire.held.wait_to_keep(pipeline.bytes() + bytes).await?;
             }
         }
@@ -254,8 +226,51 @@ impl Session {
         Ok(())
     }
 
-    fn too_large(&mut self) -> Dispatch {
-        self.abort_transaction();
+    /// Executes a command that the connection handles itself, and appends its reply.
+    async fn execute_own(
+        &mut self,
+        words: &[Bytes],
+        wire: &mut Wire<impl AsyncWrite + Unpin>,
+    ) -> Result<(), Disconnected> {
+        let is = |name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
+        wire.send_if_large(0).await?;
+        if wire.held.is_overdrawn()
+            && (is("KEYS") || is("SCAN") || is("EXEC") && self.transaction.may_have_long_reply())
+        {
+            wire.held.wait_to_keep(limits::ANSWER_BYTES_MAX).await?;
+        }
+        // Check again: the client controls how long it has taken to get here.
+        if let Err(why) = self.permit(words) {
+            self.transaction.refused(&words[0], &words[1..]);
+            self.reply(&why.into(), false, wire);
+            return Ok(());
+        }
+        if let Some(change) = Change::asked(words).filter(|_| self.is_free()) {
+            self.subscriptions.change(change, &words[1..], self.protocol, wire).await?;
+        } else {
+            let writes = is("EXEC")
+                || self.is_free()
+                    && (is("PUBLISH") || is("SPUBLISH") || permissions::audited(words).is_some());
+            let answer = self.command(words).await;
+            wire.has_written |= writes && may_be_applied(&answer);
+            self.reply(&answer, is("EXEC"), wire);
+        }
+        self.port.stats().answered();
+        Ok(())
+    }
+
+    /// Appends a reply. If the command `returns_array`, nil is a missing array.
+    fn reply<S>(&self, answer: &Output, returns_array: bool, wire: &mut Wire<S>) {
+        wire.held.keep(answer.bytes());
+        if returns_array && *answer == Output::Nil {
+            wire.answers.put_no_list(self.protocol);
+        } else {
+            wire.answers.put(answer, self.protocol);
+        }
+    }
+
+    fn too_large(&mut self, name: &[u8]) -> Dispatch {
+        self.transaction.refused(name, &[]);
         let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
         let why = format!(
             "ERR the command is too long: a word has at most {bytes} bytes, and all have {in_all}"
@@ -264,9 +279,9 @@ impl Session {
     }
 
     /// Decides how a command is executed.
-    fn sort(&mut self, mut words: Vec<Bytes>) -> Dispatch {
+    fn dispatch(&mut self, mut words: Vec<Bytes>) -> Dispatch {
         if let Err(why) = self.permit(&words) {
-            self.abort_transaction();
+            self.transaction.refused(&words[0], &words[1..]);
             return Dispatch::Refused(why);
         }
         if !self.is_free() || self.is_subscribe_only() {
@@ -280,11 +295,9 @@ impl Session {
         }
         words.remove(0);
         if operation.keys.last < 0
-            && let Some((joined, parts)) = self.parts(operation, &words)
+            && let Some(split) = split(&self.port, (number, operation), &words).transpose()
         {
-            let calls = parts.into_iter().map(|(part, words)| self.port.node.call(part, words));
-            let calls = calls.collect::<Result<_, _>>();
-            return calls.map_or_else(Dispatch::Refused, |calls| Dispatch::Split(joined, calls));
+            return split.map_or_else(Dispatch::Refused, Dispatch::Split);
         }
         match self.port.node.call(number, words) {
             Ok(call) => match call.wait() {
@@ -293,30 +306,6 @@ impl Session {
             },
             Err(why) => Dispatch::Refused(why),
         }
-    }
-
-    /// Returns the parts of a command about keys in several slots, if it can be split.
-    fn parts(&self, operation: &Operation, words: &[Bytes]) -> Option<(Joined, Vec<Part>)> {
-        let (each, step, joined) = match operation.name {
-            "MGET" => ("MGET", 1, Joined::List),
-            "MSET" => ("SET", 2, Joined::Written),
-            "DEL" | "UNLINK" => ("DEL", 1, Joined::WrittenSum),
-            "EXISTS" | "TOUCH" => ("EXISTS", 1, Joined::Sum),
-            _ => return None,
-        };
-        let mut slots = words.iter().step_by(step).map(|key| Slot::of_bytes(key));
-        let first = slots.next();
-        let is_apart = words.len().is_multiple_of(step) && slots.any(|slot| Some(slot) != first);
-        // Cluster clients split it themselves.
-        let is_for_many = is_apart && self.port.cluster.is_none();
-        // A command that need not be atomic may also be split if it is too long for one call.
-        let is_long = limits::CALL_WORDS_MAX < words.len() && operation.name != "MSET";
-        let is_split = is_for_many && !self.port.node.keeps_keys_together();
-        if !is_split && !(is_long && (is_for_many || !is_apart)) {
-            return None;
-        }
-        let (each, _) = Operation::named(each.as_bytes())?;
-        Some((joined, words.chunks(step).map(|words| (each, words.to_vec())).collect()))
     }
 
     async fn command(&mut self, words: &[Bytes]) -> Output {
@@ -358,21 +347,13 @@ impl Session {
                 self.port.gate.audit.refused(&stranger, "auth", known.unwrap_or("none"));
                 Err("NOAUTH Authentication required.".into())
             }
-            ("MULTI", []) if self.queue.is_none() => {
-                self.queue = Some(Queue::default());
-                Ok(Output::Done)
-            }
-            ("MULTI", []) => Err("ERR MULTI calls can not be nested".into()),
-            ("EXEC", []) => self.exec().await,
-            ("DISCARD", []) if self.queue.is_some() => {
-                (self.queue, self.watched) = (None, Vec::new());
-                Ok(Output::Done)
-            }
-            ("DISCARD", []) => Err("ERR DISCARD without MULTI".into()),
-            ("WATCH", [_, ..]) if self.queue.is_some() => {
+            ("MULTI", []) => self.transaction.begin(),
+            ("EXEC", []) => Ok(self.exec().await),
+            ("DISCARD", []) => self.transaction.discard(),
+            ("WATCH", [_, ..]) if self.transaction.is_open() => {
                 Err("ERR WATCH inside MULTI is not allowed".into())
             }
-            _ if self.queue.is_some() => self.enqueue(words),
+            _ if self.transaction.is_open() => self.transaction.enqueue(&self.port, words),
             (name, _) => Ok(self.audited(name, words).await),
         };
         answered.unwrap_or_else(Output::from)
@@ -429,9 +410,9 @@ impl Session {
                 self.consistency = Consistency::default();
                 Ok(Output::Done)
             }
-            ("WATCH", [_, ..]) => self.watch(rest).await,
+            ("WATCH", [_, ..]) => Ok(self.transaction.watch(port, rest).await),
             ("UNWATCH", []) => {
-                self.watched.clear();
+                self.transaction.unwatch();
                 Ok(Output::Done)
             }
             ("CLIENT", [what, rest @ ..]) => self.client(what, rest),
@@ -601,94 +582,12 @@ impl Session {
         }
     }
 
-    async fn watch(&mut self, keys: &[Bytes]) -> Result<Output, Failure> {
-        if limits::TRANSACTION_ITEMS_MAX < self.watched.len() + keys.len() {
-            return Err("ERR too many keys are watched".into());
-        }
-        for key in keys {
-            let key = Key::try_from(Bytes::copy_from_slice(key));
-            let key = key.map_err(|error| Failure(format!("ERR {error}").into()))?;
-            let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-            match self.port.node.get(key.clone(), Consistency::Linearizable, deadline).await {
-                Ok(read) => {
-                    let revision = read.found.map_or(Revision(0), |found| found.revision);
-                    self.watched.push((key, revision));
-                }
-                Err(error) => return Ok(self.port.failure(&error, Some(Slot::of(&key)), false)),
-            }
-        }
-        Ok(Output::Done)
-    }
-
-    fn enqueue(&mut self, words: &[Bytes]) -> Result<Output, Failure> {
-        let parse = || self.port.node.parse(&words[0], words[1..].to_vec());
-        let call = (!is_for_later(words)).then(parse);
-        // The connection answers such a command, too: with its error.
-        let call = call.filter(|call| !call.as_ref().is_err_and(|why| fails_at_exec(words, why)));
-        let own = call.is_none().then(|| words.to_vec());
-        let call = call.transpose().map_err(|why| match Operation::named(&words[0]) {
-            Some(_) => why,
-            None => about::unanswered(&self.port, words),
-        });
-        let Some(queue) = &mut self.queue else { return Err("ERR there is no transaction".into()) };
-        let watched = self.watched.iter().map(|(key, _)| key.as_bytes().len() + 10);
-        let bytes_max = limits::TRANSACTION_BYTES_MAX - watched.sum::<usize>();
-        let added = call.and_then(|call| {
-            let place = queue.calls.len() + queue.own.len();
-            queue.bytes += call.as_ref().map_or(0, Call::bytes);
-            queue.bytes += own.iter().flatten().map(Bytes::len).sum::<usize>();
-            if place == limits::BATCH_CALLS_MAX || bytes_max < queue.bytes {
-                return Err("ERR the transaction is too long".into());
-            }
-            queue.calls.extend(call);
-            queue.own.extend(own.map(|words| (place, words)));
-            Ok(Output::Status("QUEUED".into()))
-        });
-        queue.broken |= added.is_err();
-        added
-    }
-
-    /// Marks the transaction as aborted after an unparsable command.
-    fn abort_transaction(&mut self) {
-        if let Some(queue) = &mut self.queue {
-            queue.broken = true;
-        }
-    }
-
-    async fn exec(&mut self) -> Result<Output, Failure> {
-        let Some(Queue { calls, own, broken, .. }) = self.queue.take() else {
-            return Err("ERR EXEC without MULTI".into());
+    /// Runs a transaction, and then its connection commands, putting each reply in position.
+    async fn exec(&mut self) -> Output {
+        let (mut outputs, own) = match self.transaction.exec(&self.port, &self.login.node).await {
+            Ok(executed) => executed,
+            Err(reply) => return reply,
         };
-        let watched = std::mem::take(&mut self.watched);
-        if broken {
-            return Err("EXECABORT Transaction discarded because of previous errors.".into());
-        }
-        if calls.is_empty() && watched.is_empty() {
-            return Ok(self.answer_own(own, Vec::new()).await);
-        }
-        let keys = watched.iter().map(|(key, _)| key.as_bytes());
-        let slots = keys.chain(calls.iter().flat_map(Call::keys)).map(Slot::of_bytes);
-        let slots: BTreeSet<Slot> = slots.collect();
-        if 1 < slots.len() && !self.port.node.keeps_keys_together() {
-            let what_to_do = "give them a common {tag}, or send them without MULTI";
-            return Err(Failure(format!("{CROSSSLOT}: {what_to_do}").into()));
-        }
-        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        match self.login.node.run_if(watched, calls, deadline).await {
-            Ok(done) => match done.outputs {
-                Some(outputs) => Ok(self.answer_own(own, outputs).await),
-                None => Ok(Output::Nil),
-            },
-            Err(error) => Ok(self.port.failure(&error, slots.first().copied(), true)),
-        }
-    }
-
-    /// Runs the connection commands of an executed transaction, putting each reply in position.
-    async fn answer_own(
-        &mut self,
-        own: Vec<(usize, Vec<Bytes>)>,
-        mut outputs: Vec<Output>,
-    ) -> Output {
         for (place, words) in own {
             let name = String::from_utf8_lossy(&words[0]).to_ascii_uppercase();
             // Rights may have changed since it was queued.
@@ -702,18 +601,9 @@ impl Session {
     }
 }
 
-/// Whether a command in a transaction can run after the others: it neither changes nor returns keys.
-fn is_for_later(words: &[Bytes]) -> bool {
-    matches!(
-        (words[0].to_ascii_uppercase().as_slice(), words.len() - 1),
-        (b"DBSIZE" | b"READONLY" | b"READWRITE" | b"ROLE" | b"TIME", 0)
-            | (b"PING", 0 | 1)
-            | (b"ECHO" | b"SELECT", 1)
-            | (b"PUBLISH" | b"SPUBLISH" | b"WAIT", 2)
-            | (b"COMMAND" | b"INFO", _)
-            | (b"ACL" | b"FUNCTION", 1..)
-            | (b"CLIENT" | b"CONFIG" | b"LATENCY" | b"PUBSUB" | b"SCRIPT" | b"SLOWLOG", 1..)
-    )
+/// Whether a write with this reply was or may have been applied.
+fn may_be_applied(answer: &Output) -> bool {
+    *answer != Output::Nil && !matches!(answer, Output::Failed(why) if !why.starts_with("UNKNOWN"))
 }
 
 /// Validates a client or library name, which must be printable.
@@ -738,31 +628,6 @@ fn is_flush_mode(options: &[Bytes]) -> bool {
         [mode] => mode.eq_ignore_ascii_case(b"SYNC") || mode.eq_ignore_ascii_case(b"ASYNC"),
         _ => options.is_empty(),
     }
-}
-
-/// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
-/// here, as for a limit, must abort the transaction instead: its client counts on all of it.
-fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
-    const ALSO_IN_REDIS: [&str; 13] = [
-        "ERR syntax error",
-        "ERR value is not",
-        "ERR value is out of range",
-        "ERR invalid expire time",
-        "ERR wrong number of arguments",
-        "ERR timeout is",
-        "ERR min or max",
-        "ERR Number of keys",
-        "ERR Bad number of keys",
-        "ERR Unsupported option",
-        "ERR Invalid stream ID",
-        "ERR Invalid IDLETIME",
-        "ERR Invalid FREQ",
-    ];
-    let has_arity = |(_, operation): (u16, &Operation)| {
-        operation.keys != Keys::NONE && Arity::of(operation.words).allows(words.len() - 1)
-    };
-    Operation::named(&words[0]).is_some_and(has_arity)
-        && ALSO_IN_REDIS.iter().any(|start| why.starts_with(start))
 }
 
 fn is_switch(word: &Bytes) -> bool {

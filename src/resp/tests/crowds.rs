@@ -2,9 +2,10 @@
 //! is bounded.
 
 use super::*;
-use crate::resp::capacity::HELD_BYTES_MAX;
 
 const MIB: usize = 1 << 20;
+/// The budget for commands, or for replies, without a memory limit.
+const HELD_BYTES_MAX: usize = 128 * MIB;
 
 /// Stores a value of 1 MiB under `large`.
 async fn store_large(client: &mut Client) {
@@ -33,7 +34,8 @@ fn clients_that_never_read_harm_nobody() {
         assert_eq!(client.ask("SET a 1\r\nGET a").await, "+OK $1 1");
         assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
         let held = port.capacity.held();
-        assert!((1..=HELD_BYTES_MAX).contains(&held), "{held}");
+        // Their commands count, too.
+        assert!((1..=HELD_BYTES_MAX + 200 * (100 << 10)).contains(&held), "{held}");
         // A large reply waits until some of them are disconnected.
         client.send("GET large\r\n").await;
         client.takes(&large()).await;
@@ -134,7 +136,11 @@ fn more_than_a_client_may_have_at_once_comes_in_parts() {
         assert_eq!(client.ask("GET none").await, "$-1");
         assert_eq!(port.capacity.held(), 0);
         // One answer is held as a whole.
-        let many = ["MGET", &" large".repeat(100), " none"].concat();
+        let keys: Vec<_> = (0..100).map(|n| format!("k{n}")).collect();
+        for key in &keys {
+            assert_eq!(client.ask(&format!("SETRANGE {key} 1000000 v")).await, ":1000001");
+        }
+        let many = format!("MGET {}", keys.join(" "));
         let refused = "-ERR the answer would be too large; ask for fewer keys at once $-1";
         assert_eq!(client.ask(&[&many, "\r\nGET none"].concat()).await, refused);
     });

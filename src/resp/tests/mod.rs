@@ -27,8 +27,11 @@ use crate::memory::Memory;
 mod access;
 mod channels;
 mod crowds;
+mod memory;
+mod pipelines;
 mod pops;
 mod scripts;
+mod transactions;
 
 /// The buffer size of a client's connection.
 const PIPE_BYTES: usize = 64 << 10;
@@ -57,12 +60,16 @@ pub(crate) fn with_node_and_token(shards: u32, token: Token, test: impl AsyncFnO
 
 /// Does the same with the port of such a node, once it serves.
 fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
+    with_port_and_memory(shards, &Memory::new(None), test);
+}
+
+fn with_port_and_memory(shards: u32, memory: &Memory, test: impl AsyncFnOnce(Arc<Port>)) {
     with_node(shards, async |node| {
         let port = Arc::new(Port::new(
             &node,
             Gate::new(Audit::default()).into(),
             7501,
-            PortSettings { cluster: None, files: None, memory: &Memory::new(None) },
+            PortSettings { cluster: None, files: None, memory },
         ));
         let mut client = Client::connect(&port);
         while !client.ask("SET ready 1").await.ends_with("+OK") {}
@@ -97,6 +104,12 @@ async fn node(token: Token) -> Node {
     Node::start(config, seams).await.expect("it starts")
 }
 
+/// Encodes a command as clients do.
+fn encode(words: &[impl AsRef<str>]) -> String {
+    let word = |word: &str| format!("${}\r\n{word}\r\n", word.len());
+    format!("*{}\r\n{}", words.len(), words.iter().map(|it| word(it.as_ref())).collect::<String>())
+}
+
 /// A client.
 struct Client {
     stream: DuplexStream,
@@ -126,6 +139,24 @@ impl Client {
         answers.truncate(answers.len() - END.len());
         let text = String::from_utf8_lossy(&answers).into_owned();
         text.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    /// Does the same for encoded commands, and reads while it sends: neither may fit into the connection.
+    async fn exchange(&mut self, commands: &str) -> String {
+        const END: &[u8] = b"$3\r\nend\r\n";
+        let (mut reads, mut writes) = tokio::io::split(&mut self.stream);
+        let commands = format!("{commands}ECHO end\r\n");
+        let read = async {
+            let mut replies = Vec::new();
+            while !replies.ends_with(END) {
+                assert_ne!(reads.read_buf(&mut replies).await.expect("it answers"), 0, "closed");
+            }
+            replies.truncate(replies.len() - END.len());
+            String::from_utf8(replies).expect("text")
+        };
+        let (sent, replies) = tokio::join!(writes.write_all(commands.as_bytes()), read);
+        sent.expect("it reads");
+        replies
     }
 
     /// Reads replies and expects these bytes.

@@ -1,0 +1,107 @@
+//! With little memory, clients are slowed down or refused, and only stalled ones are disconnected.
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+/// Runs a test with a port that has 16 MiB for each of its budgets.
+fn with_small_port(test: impl AsyncFnOnce(Arc<Port>)) {
+    with_port_and_memory(1, &Memory::new(Some(256 << 20)), test);
+}
+
+/// Returns the start of a transaction of 1.8 MB.
+fn large_transaction() -> String {
+    format!("MULTI\r\n{}", encode(&["SET", "page", &"v".repeat(100_000)]).repeat(18))
+}
+
+#[test]
+fn idle_transactions_beyond_the_budget_are_discarded() {
+    with_small_port(async |port| {
+        let (transaction, mut clients) = (large_transaction(), Vec::new());
+        for _ in 0..40 {
+            let mut client = Client::connect(&port);
+            client.send(&transaction).await;
+            client.takes(format!("+OK\r\n{}", "+QUEUED\r\n".repeat(18)).as_bytes()).await;
+            clients.push(client);
+        }
+        let mut executed = 0;
+        for client in &mut clients {
+            let reply = client.ask("EXEC").await;
+            assert!(reply.starts_with("*18 +OK") || reply.contains("no memory left"), "{reply}");
+            executed += usize::from(reply.starts_with('*'));
+        }
+        // Two budgets, and two overflow permits.
+        assert!((9..=20).contains(&executed), "{executed}");
+        assert_eq!(port.capacity.held(), 0);
+    });
+}
+
+#[test]
+fn pipelined_transactions_wait_for_memory_and_all_run() {
+    with_small_port(async |port| {
+        let transaction = large_transaction() + "EXEC\r\n";
+        let run = |_| async { Client::connect(&port).exchange(&transaction).await };
+        for replies in join_all((0..30).map(run)).await {
+            assert!(replies.ends_with(&format!("*18\r\n{}", "+OK\r\n".repeat(18))), "{replies}");
+        }
+    });
+}
+
+#[test]
+fn watched_keys_and_blocked_commands_are_counted() {
+    with_small_port(async |port| {
+        let mut others = port.capacity.parking();
+        assert!(others.try_resize(16 * MIB));
+        let keys: String = (0..100).map(|n| format!(" {n:0>500}")).collect();
+        let mut client = Client::connect(&port);
+        for command in [format!("WATCH{keys}"), format!("BLPOP{keys} 1")] {
+            assert!(client.ask(&command).await.starts_with("-OOM"), "{}", &command[..5]);
+        }
+        assert_eq!(client.ask("UNWATCH\r\nWATCH a\r\nBLPOP l 1").await, "+OK +OK *-1");
+        drop(others);
+        assert_eq!(client.ask(&format!("WATCH{keys}\r\nBLPOP{keys} 1")).await, "+OK *-1");
+        assert!(50_000 < port.capacity.held());
+    });
+}
+
+#[test]
+fn clients_that_send_at_an_ordinary_pace_are_all_served() {
+    with_small_port(async |port| {
+        // Each outgrows its first reservation, and takes seconds.
+        let command = encode(&[vec!["EXISTS".to_owned()], vec!["k".repeat(1_000); 600]].concat());
+        let send = |_| async {
+            let mut client = Client::connect(&port);
+            for piece in command.as_bytes().chunks(20_000) {
+                client.send(piece).await;
+                sleep(Duration::from_millis(100)).await;
+            }
+            client.takes(b":0\r\n").await;
+        };
+        join_all((0..70).map(send)).await;
+    });
+}
+
+#[test]
+fn clients_that_read_at_an_ordinary_pace_are_all_served() {
+    with_small_port(async |port| {
+        assert_eq!(Client::connect(&port).ask("SETRANGE a 999999 v").await, ":1000000");
+        let read = |n| {
+            let mut client = Client::connect(&port);
+            async move {
+                // Replies from the log, too.
+                client.send(if n % 2 == 0 { "GET a\r\n" } else { "GETEX a\r\n" }.repeat(2)).await;
+                let mut piece = vec![0; 2 * "$1000000\r\n\r\n".len()];
+                client.stream.read_exact(&mut piece).await.expect("it answers");
+                piece.resize(50_000, 0);
+                for _ in 0..40 {
+                    client.stream.read_exact(&mut piece).await.expect("it stays connected");
+                    sleep(Duration::from_millis(200)).await;
+                }
+            }
+        };
+        join_all((0..60).map(read)).await;
+    });
+}

@@ -1,0 +1,203 @@
+//! A pipeline does what its commands do when they are sent one by one.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use steadfast_raft::command::call::Call;
+use steadfast_raft::node::api::Consistency;
+
+use super::*;
+
+/// Commands whose words `k`, `l` and `v` stand for a random string key, list key and number.
+const COMMANDS: &[&str] = &[
+    "GET k",
+    "SET k v",
+    "SET k v GET",
+    "INCR k",
+    "APPEND k v",
+    "GETDEL k",
+    "MGET k k k",
+    "MSET k v k v k v",
+    "MSETNX k v k v",
+    "DEL k l",
+    "EXISTS k k l",
+    "RENAME k k",
+    "COPY k k REPLACE",
+    "RPUSH l v v",
+    "LPOP l",
+    "LRANGE l 0 -1",
+    "LPOS l v",
+    "LMOVE l l LEFT RIGHT",
+    "SORT l BY k GET k",
+    "BLPOP l l 0.001",
+    "INCR l",
+    "GET",
+    "PING",
+    "DBSIZE",
+    "EVAL return(redis.call('INCRBY',KEYS[2],redis.call('STRLEN',KEYS[1]))) 2 k k",
+    // These touch keys that they do not declare.
+    "EVAL return(redis.call('GETSET',ARGV[1],ARGV[2])) 1 k k v",
+    "EVAL return(redis.call('GET',ARGV[1])) 0 k",
+];
+/// Three slots, so that commands of all kinds meet both within and across slots.
+const KEYS: [&str; 5] = ["{a}1", "{a}2", "{b}1", "{b}2", "c"];
+const LISTS: [&str; 3] = ["{a}list", "{a}queue", "{b}list"];
+
+fn random_command(random: &mut StdRng) -> String {
+    let rule = COMMANDS.choose(random).expect("there are some");
+    let words = rule.split(' ').map(|word| match word {
+        "k" => KEYS.choose(random).expect("there are some").to_string(),
+        "l" => LISTS.choose(random).expect("there are some").to_string(),
+        "v" => random.random_range(0..10).to_string(),
+        word => word.to_owned(),
+    });
+    encode(&words.collect::<Vec<_>>())
+}
+
+fn random_pipeline(random: &mut StdRng) -> Vec<String> {
+    let mut commands = Vec::new();
+    for _ in 0..random.random_range(2..40) {
+        if random.random_bool(0.92) {
+            commands.push(random_command(random));
+            continue;
+        }
+        if random.random_bool(0.5) {
+            commands.push(encode(&["WATCH", KEYS.choose(random).expect("there are some")]));
+            commands.push(random_command(random));
+        }
+        commands.push(encode(&["MULTI"]));
+        commands.extend((0..random.random_range(0..4)).map(|_| random_command(random)));
+        commands.push(encode(&[if random.random_bool(0.9) { "EXEC" } else { "DISCARD" }]));
+    }
+    commands
+}
+
+/// Returns the replies to each pipeline, and all values after it.
+fn outcomes(shards: u32, pipelines: &[Vec<String>], one_by_one: bool) -> Vec<String> {
+    let gets = KEYS.map(|key| encode(&["GET", key])).concat();
+    let state = gets + &LISTS.map(|list| encode(&["LRANGE", list, "0", "-1"])).concat();
+    let mut outcomes = Vec::new();
+    with_port(shards, async |port| {
+        let mut client = Client::connect(&port);
+        for commands in pipelines {
+            for together in commands.chunks(if one_by_one { 1 } else { usize::MAX }) {
+                client.send(together.concat()).await;
+                // Time passes only once the node has nothing left to do.
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            outcomes.push(client.exchange("").await + &client.exchange(&state).await);
+        }
+    });
+    outcomes
+}
+
+#[test]
+fn random_pipelines_equal_their_commands_one_by_one() {
+    let seed = std::env::var("STEADFAST_TEST_SEED").map_or(31, |it| it.parse().expect("a number"));
+    let mut random = StdRng::seed_from_u64(seed);
+    for shards in [1, 3] {
+        let pipelines: Vec<_> = (0..40).map(|_| random_pipeline(&mut random)).collect();
+        let [expected, found] = [true, false].map(|it| outcomes(shards, &pipelines, it));
+        for (pipeline, (expected, found)) in pipelines.iter().zip(expected.iter().zip(&found)) {
+            assert_eq!(found, expected, "seed {seed}, {shards} shards: {pipeline:?}");
+        }
+    }
+}
+
+#[test]
+fn reads_between_writes_share_their_round() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        let started = Instant::now();
+        assert_eq!(client.ask("SET a 0").await, "+OK");
+        let (one_write, started) = (started.elapsed(), Instant::now());
+        let expected: String =
+            (1..=300).map(|n| format!(":{n}\r\n${}\r\n{n}\r\n", n.to_string().len())).collect();
+        assert_eq!(client.exchange(&"INCR a\r\nGET a\r\n".repeat(300)).await, expected);
+        assert!(started.elapsed() <= 5 * one_write, "{:?} and {one_write:?}", started.elapsed());
+    });
+}
+
+/// Returns the number of mutations in the shard of the key `{a}`.
+async fn mutations(port: &Port) -> u64 {
+    let mut calls: Vec<Call> = vec![port.node.parse(b"GET", vec!["{a}".into()]).expect("valid")];
+    let deadline = Instant::now() + Duration::from_secs(1);
+    let read = port.node.run(&mut calls, Consistency::Linearizable, deadline).await;
+    read.expect("it serves").facts.applied.0
+}
+
+#[test]
+fn large_commands_about_many_slots_are_atomic_in_each() {
+    with_port(6, async |port| {
+        let [mut writer, mut reader] = [Client::connect(&port), Client::connect(&port)];
+        let many: Vec<_> = (0..17_000).map(|n| format!("{{a}}{n}")).collect();
+        let pairs = many.iter().flat_map(|key| [key.as_str(), "v"]);
+        let large = "v".repeat(600_000);
+        for (command, count) in [
+            (vec!["MSET", "{a}0", &large, "{b}", "v", "{a}16999", &large], 2),
+            (["MSET", "{b}", "v"].into_iter().chain(pairs).collect(), many.len()),
+            (
+                ["DEL", "{b}"].into_iter().chain(many.iter().map(String::as_str)).collect(),
+                many.len(),
+            ),
+        ] {
+            let (before, command) = (mutations(&port).await, encode(&command));
+            let mut seen = Vec::new();
+            let watch = async {
+                loop {
+                    seen.push(mutations(&port).await - before);
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::select! {
+                reply = writer.exchange(&command) => assert!(!reply.starts_with('-'), "{reply}"),
+                () = watch => {}
+            }
+            let all = mutations(&port).await - before;
+            assert!(
+                0 < all && seen.iter().all(|it| [0, all].contains(it)),
+                "{count} keys: {seen:?} of {all}"
+            );
+        }
+        // What cannot be atomic is refused as a whole.
+        let mib = "v".repeat(1 << 20);
+        let refused =
+            writer.exchange(&encode(&["MSET", "{b}", "v", "{a}0", &mib, "{a}1", &mib])).await;
+        assert!(refused.starts_with("-ERR the command has 2097"), "{refused}");
+        assert_eq!(reader.ask("EXISTS {a}0 {b} {a}1").await, ":0");
+    });
+}
+
+#[test]
+fn retry_codes_are_sent_only_if_no_write_could_repeat() {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime needs nothing").block_on(with_seed(7, async {
+        // It belongs to no cluster, so it refuses keys at once; but it can publish.
+        let node = node(Token::default()).await;
+        let settings = PortSettings { cluster: None, files: None, memory: &Memory::new(None) };
+        let port = Arc::new(Port::new(&node, Gate::new(Audit::default()).into(), 7501, settings));
+        let mut client = Client::connect(&port);
+        let codes = |replies: String| -> Vec<String> {
+            let lines = replies.lines().filter(|line| line.starts_with('-'));
+            lines.filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).collect()
+        };
+        for (pipeline, expected) in [
+            ("SCAN 0\r\n", &["-CLUSTERDOWN"][..]),
+            ("GET a\r\nINCR b\r\nPING\r\n", &["-CLUSTERDOWN", "-CLUSTERDOWN"]),
+            ("GET a\r\nPUBLISH news 1\r\n", &["-NOTAPPLIED"]),
+            ("PUBLISH news 1\r\nGET a\r\n", &["-NOTAPPLIED"]),
+            ("MULTI\r\nINCR b\r\nEXEC\r\n", &["-CLUSTERDOWN"]),
+        ] {
+            assert_eq!(codes(client.exchange(pipeline).await), expected, "{pipeline}");
+        }
+        // The rest of a pipeline is late, or has arrived in part.
+        for (start, pause_ms, rest) in
+            [("SCAN 0\r\n", 100, "PUBLISH news 1\r\n"), ("SCAN 0\r\nPUB", 9_000, "LISH news 1\r\n")]
+        {
+            client.send(start).await;
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            assert_eq!(codes(client.exchange(rest).await), ["-NOTAPPLIED"], "{start}");
+        }
+    }));
+}

@@ -1,0 +1,309 @@
+//! `WATCH`, `MULTI` and `EXEC`: what a connection has watched and queued.
+
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use bytes::Bytes;
+use steadfast_raft::command::call::{Call, Output};
+use steadfast_raft::data::args::Arity;
+use steadfast_raft::data::{Failure, Keys, Operation};
+use steadfast_raft::limits;
+use steadfast_raft::node::Node;
+use steadfast_raft::node::api::Consistency;
+use steadfast_raft::node::call::CROSSSLOT;
+use steadfast_raft::types::{Key, Revision, Slot};
+use tokio::time::Instant;
+
+use super::about;
+use super::batch::has_short_reply;
+use super::capacity::Reservation;
+use super::parser::memory_bytes;
+use super::port::Port;
+
+/// Memory that a watched key takes besides its name.
+const WATCHED_MEMORY_BYTES: usize = 128;
+/// Room left for it in a log entry, besides its name.
+const WATCHED_ENTRY_BYTES: usize = 10;
+
+const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
+const WATCH_FAILED: &str =
+    "EXECABORT Transaction discarded because a WATCH before it failed; start again with WATCH";
+const NO_MEMORY: &str = "EXECABORT Transaction discarded because the node has no memory left for open transactions; \
+                         send it again, best in one pipeline";
+
+/// A connection's watched keys, and its transaction if one is open.
+#[derive(Debug)]
+pub(super) struct Transaction {
+    queue: Option<Queue>,
+    watched: Vec<(Key, Revision)>,
+    /// The bytes of their names.
+    watched_bytes: usize,
+    failed_watches: FailedWatches,
+    parked: Reservation,
+}
+
+/// The `WATCH` commands that failed. Their keys are unguarded, so `EXEC` must not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FailedWatches {
+    None,
+    /// One, with this hash of its keys. Clients may retry it by themselves.
+    One(u64),
+    Several,
+}
+
+/// Commands of a transaction.
+#[derive(Debug, Default)]
+struct Queue {
+    calls: Vec<Call>,
+    own: OwnCommands,
+    /// Their bytes in a log entry.
+    entry_bytes: usize,
+    memory_bytes: usize,
+    /// The reply to `EXEC`, once the transaction is certain to fail. Nothing is kept from then on.
+    aborted: Option<&'static str>,
+}
+
+/// Connection commands to run after the others, with the positions of their replies.
+pub(super) type OwnCommands = Vec<(usize, Vec<Bytes>)>;
+
+impl Transaction {
+    pub(super) fn none(port: &Port) -> Self {
+        let (failed_watches, parked) = (FailedWatches::None, port.capacity.parking());
+        Self { queue: None, watched: Vec::new(), watched_bytes: 0, failed_watches, parked }
+    }
+
+    /// Whether commands are being queued.
+    pub(super) fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// Whether keys are watched.
+    pub(super) fn is_watching(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    /// Whether the reply to `EXEC` may be large.
+    pub(super) fn may_have_long_reply(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| !queue.calls.iter().all(has_short_reply))
+    }
+
+    /// Answers `MULTI`.
+    pub(super) fn begin(&mut self) -> Result<Output, Failure> {
+        if self.is_open() {
+            return Err("ERR MULTI calls can not be nested".into());
+        }
+        self.queue = Some(Queue::default());
+        Ok(Output::Done)
+    }
+
+    /// Answers `DISCARD`.
+    pub(super) fn discard(&mut self) -> Result<Output, Failure> {
+        self.queue.take().ok_or("ERR DISCARD without MULTI")?;
+        self.unwatch();
+        Ok(Output::Done)
+    }
+
+    pub(super) fn unwatch(&mut self) {
+        (self.watched, self.watched_bytes) = (Vec::new(), 0);
+        self.failed_watches = FailedWatches::None;
+    }
+
+    /// Dooms the open transaction, if any.
+    pub(super) fn abort(&mut self) {
+        self.abort_with(EARLIER_ERRORS);
+    }
+
+    fn abort_with(&mut self, why: &'static str) {
+        if let Some(queue) = &mut self.queue {
+            *queue = Queue { aborted: queue.aborted.or(Some(why)), ..Queue::default() };
+        }
+    }
+
+    /// Records that a command was refused before it could run or be queued.
+    pub(super) fn refused(&mut self, name: &[u8], words: &[Bytes]) {
+        self.abort();
+        if name.eq_ignore_ascii_case(b"WATCH") {
+            self.watch_failed(words);
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let queued = self.queue.as_ref().map_or(0, |queue| queue.memory_bytes);
+        queued + self.watched_bytes + WATCHED_MEMORY_BYTES * self.watched.len()
+    }
+
+    /// Counts its memory in the parked budget, and returns the bytes that do not fit there.
+    pub(super) fn park(&mut self) -> usize {
+        let bytes = self.memory_bytes();
+        if self.parked.try_resize(bytes) { 0 } else { bytes - self.parked.bytes() }
+    }
+
+    /// Parks it, or else frees its commands.
+    pub(super) fn park_or_abort(&mut self) {
+        if 0 < self.park() {
+            self.abort_with(NO_MEMORY);
+        }
+    }
+
+    /// Answers `WATCH`.
+    pub(super) async fn watch(&mut self, port: &Port, keys: &[Bytes]) -> Output {
+        if let Err(failed) = self.add_watched(port, keys).await {
+            self.watch_failed(keys);
+            return failed;
+        }
+        if self.failed_watches != FailedWatches::None
+            && self.failed_watches == FailedWatches::One(hash(keys))
+        {
+            self.failed_watches = FailedWatches::None;
+        }
+        Output::Done
+    }
+
+    async fn add_watched(&mut self, port: &Port, keys: &[Bytes]) -> Result<(), Output> {
+        let fail = |why: &str| Output::Failed(why.to_owned());
+        for key in keys {
+            // The first sight of a key counts.
+            if self.watched.iter().any(|(watched, _)| watched.as_bytes() == key) {
+                continue;
+            }
+            if self.watched.len() == limits::TRANSACTION_ITEMS_MAX {
+                return Err(fail("ERR too many keys are watched"));
+            }
+            let key = Key::try_from(Bytes::copy_from_slice(key));
+            let key = key.map_err(|error| fail(&format!("ERR {error}")))?;
+            let (key_bytes, slot) = (key.as_bytes().len(), Slot::of(&key));
+            if !self.parked.try_resize(self.memory_bytes() + key_bytes + WATCHED_MEMORY_BYTES) {
+                return Err(fail(
+                    "OOM the node has no memory left for watched keys; watch fewer, or try again later",
+                ));
+            }
+            let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+            let read = port.node.get(key.clone(), Consistency::Linearizable, deadline).await;
+            let read = read.map_err(|error| port.failure(&error, Some(slot), false))?;
+            self.watched.push((key, read.found.map_or(Revision(0), |found| found.revision)));
+            self.watched_bytes += key_bytes;
+        }
+        Ok(())
+    }
+
+    fn watch_failed(&mut self, keys: &[Bytes]) {
+        let this = FailedWatches::One(hash(keys));
+        let is_only = [FailedWatches::None, this].contains(&self.failed_watches);
+        self.failed_watches = if is_only { this } else { FailedWatches::Several };
+    }
+
+    /// Queues a command of the open transaction.
+    pub(super) fn enqueue(&mut self, port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
+        let queued = self.try_enqueue(port, words);
+        queued.inspect_err(|_| self.abort()).map(|()| Output::Status("QUEUED".into()))
+    }
+
+    fn try_enqueue(&mut self, port: &Port, words: &[Bytes]) -> Result<(), Failure> {
+        // Slices would pin whole read buffers.
+        let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        let call = (!is_for_later(words)).then(|| port.node.parse(&words[0], copy(&words[1..])));
+        // The connection answers such a command, too: with its error.
+        let call = call.filter(|call| !call.as_ref().is_err_and(|why| fails_at_exec(words, why)));
+        let call = call.transpose().map_err(|why| match Operation::named(&words[0]) {
+            Some(_) => why,
+            None => about::unanswered(port, words),
+        })?;
+        let queue = self.queue.as_mut().ok_or("ERR there is no transaction")?;
+        if queue.aborted.is_some() {
+            return Ok(());
+        }
+        let place = queue.calls.len() + queue.own.len();
+        let own_bytes = || words.iter().map(Bytes::len).sum();
+        queue.entry_bytes += call.as_ref().map_or_else(own_bytes, Call::bytes);
+        let watched_bytes = self.watched_bytes + WATCHED_ENTRY_BYTES * self.watched.len();
+        if place == limits::BATCH_CALLS_MAX
+            || limits::TRANSACTION_BYTES_MAX < queue.entry_bytes + watched_bytes
+        {
+            return Err("ERR the transaction is too long".into());
+        }
+        queue.memory_bytes += memory_bytes(call.as_ref().map_or(words, |call| &call.words));
+        match call {
+            Some(call) => queue.calls.push(call),
+            None => queue.own.push((place, copy(words))),
+        }
+        Ok(())
+    }
+
+    /// Runs the queued calls. Returns their outputs and the commands left to the connection, or else the reply to `EXEC`.
+    pub(super) async fn exec(
+        &mut self,
+        port: &Port,
+        node: &Node,
+    ) -> Result<(Vec<Output>, OwnCommands), Output> {
+        let fail = |why: &str| Output::Failed(why.to_owned());
+        let Queue { calls, own, aborted, .. } =
+            self.queue.take().ok_or_else(|| fail("ERR EXEC without MULTI"))?;
+        let is_unguarded = self.failed_watches != FailedWatches::None;
+        let watched = std::mem::take(&mut self.watched);
+        self.unwatch();
+        if let Some(why) = aborted.or(is_unguarded.then_some(WATCH_FAILED)) {
+            return Err(fail(why));
+        }
+        if calls.is_empty() && watched.is_empty() {
+            return Ok((Vec::new(), own));
+        }
+        let keys = watched.iter().map(|(key, _)| key.as_bytes());
+        let slots = keys.chain(calls.iter().flat_map(Call::keys)).map(Slot::of_bytes);
+        let slots: BTreeSet<Slot> = slots.collect();
+        if 1 < slots.len() && !port.node.keeps_keys_together() {
+            let what_to_do = "give them a common {tag}, or send them without MULTI";
+            return Err(fail(&format!("{CROSSSLOT}: {what_to_do}")));
+        }
+        let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+        match node.run_if(watched, calls, deadline).await {
+            // Without outputs, a watched key has changed.
+            Ok(done) => done.outputs.map(|outputs| (outputs, own)).ok_or(Output::Nil),
+            Err(error) => Err(port.failure(&error, slots.first().copied(), true)),
+        }
+    }
+}
+
+fn hash(keys: &[Bytes]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    keys.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Whether a command in a transaction can run after the others: it neither changes nor returns keys.
+fn is_for_later(words: &[Bytes]) -> bool {
+    matches!(
+        (words[0].to_ascii_uppercase().as_slice(), words.len() - 1),
+        (b"DBSIZE" | b"READONLY" | b"READWRITE" | b"ROLE" | b"TIME" | b"UNWATCH", 0)
+            | (b"PING", 0 | 1)
+            | (b"ECHO" | b"SELECT", 1)
+            | (b"PUBLISH" | b"SPUBLISH" | b"WAIT", 2)
+            | (b"COMMAND" | b"INFO", _)
+            | (b"ACL" | b"FUNCTION", 1..)
+            | (b"CLIENT" | b"CONFIG" | b"LATENCY" | b"PUBSUB" | b"SCRIPT" | b"SLOWLOG", 1..)
+    )
+}
+
+/// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
+/// here, as for a limit, must abort the transaction instead: its client counts on all of it.
+fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
+    const ALSO_IN_REDIS: [&str; 13] = [
+        "ERR syntax error",
+        "ERR value is not",
+        "ERR value is out of range",
+        "ERR invalid expire time",
+        "ERR wrong number of arguments",
+        "ERR timeout is",
+        "ERR min or max",
+        "ERR Number of keys",
+        "ERR Bad number of keys",
+        "ERR Unsupported option",
+        "ERR Invalid stream ID",
+        "ERR Invalid IDLETIME",
+        "ERR Invalid FREQ",
+    ];
+    let has_arity = |(_, operation): (u16, &Operation)| {
+        operation.keys != Keys::NONE && Arity::of(operation.words).allows(words.len() - 1)
+    };
+    Operation::named(&words[0]).is_some_and(has_arity)
+        && ALSO_IN_REDIS.iter().any(|start| why.starts_with(start))
+}
