@@ -18,6 +18,7 @@ use steadfast_cli::command::{self as client, tool};
 use steadfast_cli::exit::{self, Exit};
 
 mod access;
+mod allocator;
 mod certs;
 mod config;
 mod dev;
@@ -33,14 +34,20 @@ mod telemetry;
 mod tls;
 mod tools;
 
-// A node's state is millions of small allocations, beside the large, short-lived ones of its log and snapshots.
-// glibc keeps what those leave behind; mimalloc returns it. It replaces `malloc` instead of being the global
-// allocator: as that it is always asked for an alignment, and then rounds many sizes up to the next class.
-use mimalloc as _;
-
 /// The one-line description.
 const ABOUT: &str = "A strongly consistent, replicated cache: every acknowledged write survives, and \
                      every read is linearizable";
+
+/// What `--version` prints after the name.
+const VERSION: &str = if cfg!(unoptimised) {
+    concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build)")
+} else {
+    env!("CARGO_PKG_VERSION")
+};
+
+/// What an unoptimised build says before it serves or measures.
+const UNOPTIMISED: &str = "this is an unoptimised build, which takes over ten times the CPU; \
+                           for real work or benchmarks, build with `cargo build --release`";
 
 /// Examples for `--help`.
 const EXAMPLES: &str = "\
@@ -66,7 +73,7 @@ Examples:
 #[derive(Debug, clap::Parser)]
 #[command(
     name = "steadfast",
-    version,
+    version = VERSION,
     about = ABOUT,
     long_about = format!("{ABOUT}\n\n{EXAMPLES}"),
     after_help = EXAMPLES,
@@ -165,6 +172,9 @@ fn main() -> ExitCode {
         config::unknown(std::env::vars_os(), false)
             .iter()
             .for_each(|what| tracing::warn!("{what}"));
+        if cfg!(unoptimised) && tool.name == "bench" {
+            tracing::warn!("{UNOPTIMISED}");
+        }
         return tool.run(&words);
     }
     let matches = command_line().try_get_matches().unwrap_or_else(|error| {
@@ -176,6 +186,9 @@ fn main() -> ExitCode {
     let node = matches!(args.command, Command::Start(_));
     let _last_words = telemetry::init(node, args.verbose, args.client.no_color);
     config::unknown(std::env::vars_os(), node).iter().for_each(|what| tracing::warn!("{what}"));
+    if cfg!(unoptimised) && (node || matches!(args.command, Command::Dev(_))) {
+        tracing::warn!("{UNOPTIMISED}");
+    }
     let ended = match args.command {
         Command::Client(client::Command::Export(export)) if !export.data().is_empty() => {
             return client::end(stopped::export(&export), &args.client);

@@ -186,6 +186,16 @@ fn ends_on(signal: Signal) {
 }
 
 #[test]
+fn an_unoptimised_build_says_that_it_is_one() {
+    let version = Command::new(PROGRAM).arg("--version").output().expect("the program starts");
+    let mut dev = Dev::start(&["--nodes", "1", "--shards", "1"]);
+    dev.says("/v1/kv/greeting", 0);
+    for said in [String::from_utf8_lossy(&version.stdout).into_owned(), dev.said().1] {
+        assert_eq!(said.contains("unoptimised build"), cfg!(unoptimised), "{said}");
+    }
+}
+
+#[test]
 fn dev_answers_soon_and_ctrl_c_leaves_nothing_behind() {
     ends_on(Signal::INT);
 }

@@ -1,4 +1,4 @@
-//! Exit codes and messages of the program.
+//! Exit codes and messages of `steadfast-bench`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -205,7 +205,8 @@ fn typed() -> Args {
     })
 }
 
-fn main() -> ExitCode {
+/// Runs the program with the arguments of this process.
+pub fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == tool::DESCRIBE) {
         let description = tool::Description::of(Args::command());
         return match print(Format::Json, &description, String::new) {

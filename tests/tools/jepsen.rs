@@ -1,5 +1,4 @@
-//! Tests `steadfast-jepsen` without a cluster. Tests with clusters are in the repository's
-//! `tests/cluster/jepsen.rs`.
+//! Exit codes and messages of `steadfast-jepsen`.
 
 use std::process::{Command, Output, Stdio};
 
