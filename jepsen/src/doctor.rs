@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::command::{CommandError, print};
 use crate::env::system::{FSFREEZE, STRACE, fail_syncs, is_traced};
-use crate::env::{Env, EnvError, Kind, Link, NEEDED, Plan, cannot, heal};
+use crate::env::{Env, EnvError, Kind, Link, NEEDED, Plan, cannot, clock, heal};
 use crate::nemesis::Nemesis;
 use crate::workload::Protocol;
 
@@ -110,6 +110,9 @@ pub struct Probe {
 impl Probe {
     /// Returns why a fault cannot be done there, if it cannot.
     pub fn missing(&self, nemesis: Nemesis, kind: Kind) -> Option<String> {
+        if nemesis.needs_clock() {
+            return clock::library().err().map(|missing| missing.to_string());
+        }
         match (kind, &self.netns) {
             (Kind::Local, _) if nemesis.needs_disk() => {
                 Some("needs root, and --env netns".to_owned())

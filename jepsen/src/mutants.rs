@@ -136,7 +136,14 @@ impl Cell {
                         Step {
                             at_ms: begins + at_ms,
                             lasts_ms,
-                            fault: Fault { name, target, shape, part: None, change: None },
+                            fault: Fault {
+                                name,
+                                target,
+                                shape,
+                                part: None,
+                                change: None,
+                                offset_ms: None,
+                            },
                         }
                     })
                 });

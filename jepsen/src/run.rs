@@ -251,6 +251,9 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     let changes_members = schedule.kinds().contains(&Nemesis::Membership);
     let spares = if changes_members { SPARES } else { 0 };
     let mut env = environment(options, spares).await?;
+    if schedule.kinds().into_iter().any(Nemesis::needs_clock) {
+        env.add_clocks()?;
+    }
     let observer = create_cluster(&mut env, options.nodes, options.shards).await?;
     if options.workload.evicts() {
         set_eviction(&env).await?;

@@ -273,15 +273,16 @@ impl Profile {
     /// Returns what is run, in order.
     fn cells(self) -> Vec<Cell> {
         use Nemesis::{
-            BitFlip, DamagedLog, DiskFreeze, DiskFull, Kill, Membership, OldDirectory, Partition,
-            Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError, Transfer, Truncate,
+            BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, Kill, Membership,
+            OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
+            Transfer, Truncate,
         };
         match self {
             // Long enough for each fault to have its turn, whatever the seed.
             Self::Ci => vec![
                 Cell::new(Workload::Register, &[Kill, Partition, Pause, Membership], 25),
                 Cell::new(Workload::Cas, &[Kill, Transfer], 12).over_redis(),
-                Cell::new(Workload::Ttl, &[Kill, Snapshot], 12),
+                Cell::new(Workload::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
                 // Separate, because a node that refuses to start is not hit again.
                 Cell::new(Workload::Set, &[BitFlip], 6),
                 Cell::new(Workload::Counter, &[Truncate], 6),

@@ -8,6 +8,7 @@
 //!
 //!   node       the product's program: started, paused, killed
 //!   network, disk    the rows above, and damage to a node's files
+//!   clock      a wall clock of a node's own
 //!   system     external tools, and the ledger of what they create outside the run's folder
 //! ```
 //!
@@ -22,11 +23,13 @@ use tokio::net::TcpListener;
 
 use crate::workload::{Protocol, RedisPorts};
 
+pub mod clock;
 pub mod disk;
 mod network;
 pub mod node;
 pub mod system;
 
+use clock::Clock;
 use disk::Disk;
 use network::{Bridge, Proxies};
 use node::{Node, Place, Process};
@@ -210,6 +213,14 @@ impl Env {
             }));
         }
         Ok(Self { nodes, disks: Vec::new(), network: Network::Proxies(proxies), ledger: None })
+    }
+
+    /// Gives each node a wall clock of its own, from its next start on.
+    pub fn add_clocks(&mut self) -> Result<(), EnvError> {
+        for node in &mut self.nodes {
+            node.clock = Some(Clock::new(node.place.log.with_extension("clock"))?);
+        }
+        Ok(())
     }
 
     /// Records a node's machine: proxies identify senders by node id.

@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::env::clock::Clock;
 use crate::workload::RedisPorts;
 
 /// Segments of the log. Small, so that it rotates within a run.
@@ -22,7 +23,7 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 /// The marker written to a node's log at each start.
 const START: &str = "--- start";
 /// Two fragments of the log line of a node that exits because it was removed.
-const LEFT: [&str; 2] = ["stopped after a fatal error", "was removed from the cluster"];
+const LEFT: [&str; 2] = ["stopped", "was removed from the cluster"];
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -62,6 +63,8 @@ pub struct Node {
     pub refused: Option<String>,
     /// It was removed from the cluster and exited, so its data is useless.
     pub left: bool,
+    /// Its wall clock, if that is not the machine's.
+    pub clock: Option<Clock>,
     state: State,
 }
 
@@ -78,7 +81,14 @@ enum State {
 impl Node {
     /// Makes a node that does not run yet.
     pub fn new(place: Place) -> Self {
-        Self { place, ended: Vec::new(), refused: None, left: false, state: State::Down }
+        Self {
+            place,
+            ended: Vec::new(),
+            refused: None,
+            left: false,
+            clock: None,
+            state: State::Down,
+        }
     }
 
     /// Returns where clients reach it.
@@ -149,7 +159,12 @@ impl Node {
         command.args(&line[1..]).env_clear().env(SEGMENT_ENV.0, SEGMENT_ENV.1);
         command.envs(place.environment.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
-        self.state = State::Up { child: command.spawn()?, paused: false };
+        command.envs(self.clock.iter().flat_map(Clock::environment));
+        let child = command.spawn()?;
+        if let Some(clock) = &mut self.clock {
+            clock.adopt(child.id());
+        }
+        self.state = State::Up { child, paused: false };
         Ok(())
     }
 
@@ -359,8 +374,7 @@ mod tests {
 
     #[test]
     fn removed_node_is_distinguished_from_a_failed_one() {
-        let left =
-            "ERROR this node has stopped after a fatal error: n4 was removed from the cluster; x";
+        let left = "INFO stopped: n4 was removed from the cluster; x";
         assert!(logged_removal(&format!("--- start\nINFO it starts\n{left}\n")));
         // Of another node, or of the one that was here before.
         let other = "INFO a peer is refused: n4 was removed from the cluster; x";

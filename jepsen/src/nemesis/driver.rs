@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 use crate::env::{Env, EnvError};
 use crate::history::{Function, Kind, Recorder};
+use crate::nemesis::clocks::STROBE_INTERVAL;
 use crate::nemesis::inject::Active;
+use crate::nemesis::members::ASK_INTERVAL;
 use crate::nemesis::{Nemesis, Schedule, Step};
 use crate::observer::Observer;
 use crate::workload::Machine;
@@ -105,6 +107,22 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Waits until a moment. Meanwhile it flips clocks that strobe, and sees to nodes that come and go.
+    pub async fn wait_until(&mut self, moment: Instant) -> Result<(), EnvError> {
+        loop {
+            let strobes = self.strobe()?;
+            let interval = if strobes { STROBE_INTERVAL } else { ASK_INTERVAL };
+            if !(strobes || self.changes_members) || moment <= Instant::now() + interval {
+                tokio::time::sleep_until(moment).await;
+                return Ok(());
+            }
+            tokio::time::sleep(interval).await;
+            if self.changes_members {
+                self.tend().await?;
+            }
+        }
     }
 
     /// Heals all faults and starts stopped nodes. Membership operations continue.

@@ -16,6 +16,7 @@ use crate::env::node::{Node, Process};
 use crate::env::system::{fail_syncs, slow_syncs};
 use crate::env::{EnvError, Link};
 use crate::history::{Function, Kind, Recorder};
+use crate::nemesis::clocks::Skew;
 use crate::nemesis::directories::Staged;
 use crate::nemesis::driver::Driver;
 use crate::nemesis::members::Change;
@@ -53,6 +54,8 @@ pub(super) enum Active {
     Refusing(Staged),
     /// The disk of this node is damaged, and it is down.
     Corrupted(u32),
+    /// Wall clocks are wrong.
+    Skewed(Skew),
     /// A membership change is running.
     Changing(Change),
 }
@@ -88,6 +91,7 @@ impl Driver {
             Nemesis::SlowSync => self.slow_syncs(&hit),
             Nemesis::OldDirectory => self.restore_old_directory(hit[0]).await,
             Nemesis::DamagedLog => self.damage_log(hit[0]).await,
+            Nemesis::ClockJump | Nemesis::ClockStrobe => self.skew(hit, fault),
             Nemesis::Membership => Ok(self.change_members(hit[0], fault.change)),
             // These choose their targets elsewhere.
             Nemesis::BitFlip | Nemesis::Truncate => Ok((Active::Nothing, Value::Null)),
@@ -126,6 +130,7 @@ impl Driver {
             Active::Slowed(children) => Ok(heal_slow_syncs(children)),
             Active::Refusing(staged) => self.unstage(staged).await,
             Active::Corrupted(id) => self.restart_corrupted(id).await,
+            Active::Skewed(skew) => self.reset_clocks(&skew),
             Active::Changing(change) => self.conclude(change),
         }
     }

@@ -36,7 +36,7 @@ const NODES_MIN: usize = 3;
 /// How long to repeat a request that is refused: longer than most other faults last.
 const ASK_MAX: Duration = Duration::from_secs(15);
 /// Interval between requests.
-const ASK_INTERVAL: Duration = Duration::from_millis(300);
+pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for the answer to one.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// How long the cluster may take to settle after all other faults are healed.
@@ -107,16 +107,6 @@ impl Driver {
         let is_over = change.is_over();
         let came = change.came.take().filter(|_| is_over);
         Ok(came.unwrap_or_else(|| nothing(&format!("it was not over within {REST_MAX:?}"))))
-    }
-
-    /// Waits until a moment, and sees to nodes that come and go meanwhile.
-    pub async fn wait_until(&mut self, moment: Instant) -> Result<(), EnvError> {
-        while self.changes_members && Instant::now() + ASK_INTERVAL < moment {
-            tokio::time::sleep(ASK_INTERVAL).await;
-            self.tend().await?;
-        }
-        tokio::time::sleep_until(moment).await;
-        Ok(())
     }
 
     /// Waits until all operations are done and no replica moves. On timeout, returns what is still

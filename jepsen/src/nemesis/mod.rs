@@ -15,6 +15,7 @@
 //! | `slow-sync` | `fdatasync` takes seconds | strace holds the process |
 //! | `old-directory` | puts a node's directory back as it was at bootstrap | the node ended, as it must |
 //! | `damaged-log` | damages the middle of a log and starts its node alone | the node ended, as it must |
+//! | `clock-jump`, `clock-strobe` | sets wall clocks ahead or back, or flips them between wrong and right | libfaketime is in the process, and a program reads the wrong time by it |
 //! | `membership` | a spare machine joins, a node leaves, one takes the place of another, dead or alive, or one is drained; the others go on meanwhile | changes of shards' members that the cluster made |
 //!
 //! ```text
@@ -22,6 +23,7 @@
 //!   driver         executes it and records each fault and heal in the history
 //!   inject         single faults and their evidence
 //!   directories    faults of a data directory         members    membership changes
+//!   clocks         faults of wall clocks
 //! ```
 
 use std::collections::BTreeSet;
@@ -34,6 +36,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::env::disk::Part;
 
+mod clocks;
 mod directories;
 pub mod driver;
 pub mod inject;
@@ -75,6 +78,10 @@ pub enum Nemesis {
     BitFlip,
     /// A file ends before its time.
     Truncate,
+    /// Wall clocks jump ahead or back.
+    ClockJump,
+    /// Wall clocks flip between wrong and right.
+    ClockStrobe,
     /// Nodes join, leave, and take each other's place.
     Membership,
 }
@@ -117,6 +124,8 @@ impl Nemesis {
             Self::DamagedLog => of("damaged-log", 1000..3000, false, false),
             Self::BitFlip => of("bit-flip", 100..600, false, false),
             Self::Truncate => of("truncate", 100..600, false, false),
+            Self::ClockJump => of("clock-jump", 1500..3000, false, false),
+            Self::ClockStrobe => of("clock-strobe", 1000..2000, false, false),
             Self::Membership => of("membership", 0..1, false, false),
         }
     }
@@ -136,6 +145,11 @@ impl Nemesis {
         self.traits().needs_disk
     }
 
+    /// Returns whether it needs a wall clock of the node's own.
+    pub fn needs_clock(self) -> bool {
+        matches!(self, Self::ClockJump | Self::ClockStrobe)
+    }
+
     /// Returns whether a node must exit on the fault of this name.
     pub fn must_end(name: &str) -> bool {
         [Self::SyncError, Self::OldDirectory, Self::DamagedLog].iter().any(|it| it.name() == name)
@@ -144,7 +158,8 @@ impl Nemesis {
     /// Returns whether the other may start during this one. Faults that could mask each other would
     /// leave no evidence.
     fn may_overlap(self, other: Self) -> bool {
-        let lasting = matches!(self, Self::Kill | Self::Pause | Self::Partition);
+        let lasting =
+            matches!(self, Self::Kill | Self::Pause | Self::Partition) || self.needs_clock();
         lasting && matches!(other, Self::Kill | Self::Pause) && self != other
     }
 
@@ -162,12 +177,16 @@ impl Nemesis {
 
 /// When a fault may begin at the latest, and how long it may last: a day.
 const MS_MAX: u64 = 24 * 60 * 60 * 1000;
+/// How far a clock may be off: ten years.
+const OFFSET_MS_MAX: u64 = 3_650 * MS_MAX;
 /// The fault-free time before the first fault.
 const QUIET_MS: u64 = 500;
 /// The fault-free time between two faults.
 const GAP_MS: Range<u64> = 1500..3500;
 /// Interval between moments at which a membership change may begin: less than most take.
 const CHANGE_INTERVAL_MS: Range<u64> = 500..2000;
+/// A wrong clock is off by two to such a power of milliseconds: from an eighth of a second to a day and a half.
+const OFFSET_POWERS: Range<u32> = 7..28;
 /// How often a fault begins while the one before it lasts, of the kinds that go together.
 const OVERLAP_PROBABILITY: f64 = 0.25;
 
@@ -223,6 +242,9 @@ pub struct Fault {
     /// Of a membership change: which.
     #[serde(rename = "turn", default, skip_serializing_if = "Option::is_none")]
     pub change: Option<MemberChange>,
+    /// Of a wrong clock: how far it is ahead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset_ms: Option<i64>,
 }
 
 /// The nodes that a fault affects.
@@ -351,6 +373,13 @@ impl Schedule {
                      --{what}s as in the run that it is of"
                 ));
             }
+            let offset_ms = step.fault.offset_ms.unwrap_or(0);
+            if OFFSET_MS_MAX < offset_ms.unsigned_abs() {
+                return Some(format!(
+                    "step {number} ({name}) sets a clock off by {offset_ms} ms, where \
+                     {OFFSET_MS_MAX}, ten years, is the most"
+                ));
+            }
             let late_ms = step.at_ms.max(step.lasts_ms);
             (MS_MAX < late_ms).then(|| {
                 format!("step {number} ({name}) says {late_ms} ms, where {MS_MAX}, a day, is the most")
@@ -384,12 +413,17 @@ impl Fault {
         // With three nodes everybody is a neighbour, so a ring cuts nothing.
         let usable = if nodes < 4 { shapes.len() - 1 } else { shapes.len() };
         let (shape, apart) = shapes[random.random_range(0..usable)];
-        let of = |target| Self { name, target, shape: None, part: None, change: None };
+        let of =
+            |target| Self { name, target, shape: None, part: None, change: None, offset_ms: None };
         match name {
             Nemesis::Partition => Self { shape: Some(shape), ..of(apart) },
             Nemesis::Kill | Nemesis::Pause | Nemesis::PowerCut => of(many),
             Nemesis::Transfer | Nemesis::Snapshot | Nemesis::PowerCutAll | Nemesis::SlowSync => {
                 of(Target::All)
+            }
+            Nemesis::ClockJump | Nemesis::ClockStrobe => {
+                let sign = if random.random() { 1 } else { -1 };
+                Self { offset_ms: Some(sign << random.random_range(OFFSET_POWERS)), ..of(many) }
             }
             Nemesis::Membership => {
                 use MemberChange::{Drain, Grow, Replace, ReplaceDead, Shrink};
@@ -524,6 +558,8 @@ mod tests {
         let late = mistake("\"all\"", day_ms + 1, 1).expect("too late");
         assert!(late.contains("86400001 ms"), "{late}");
         assert!(mistake("\"all\"", 1, u64::MAX).is_some());
+        let far = r#"{"at_ms":1,"lasts_ms":1,"name":"clock-jump","whom":"all","offset_ms":-999999999999}"#;
+        assert!(schedule(far).mistake(3, 6).is_some_and(|said| said.contains("ten years")));
         assert_eq!(draw(1).mistake(5, 6), None);
     }
 }

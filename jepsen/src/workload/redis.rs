@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a value, a number, `OK` | ok | ok |
 //! | nil, where something was to be there or not; EXEC that finds a watched key changed | fail | |
-//! | `MOVED`, `TRYAGAIN`, `CLUSTERDOWN`, `LOADING`, `OOM` | fail | fail |
+//! | `MOVED`, `TRYAGAIN`, `CLUSTERDOWN`, `LOADING`, `NOTAPPLIED`, `OOM` | fail | fail |
 //! | `UNKNOWN`, any other error | info | fail |
 //! | no answer in time, a connection that broke | info | fail |
 //! | no connection, so nothing was sent | fail | fail |
@@ -26,7 +26,7 @@ use crate::history::{Answer, Kind, Mode, Value};
 use crate::workload::connection::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue};
 
 /// Error prefixes that mean nothing was applied.
-const NOT_APPLIED: [&str; 5] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "OOM"];
+const NOT_APPLIED: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
 /// How long a pop blocks, in seconds: well within the shortest timeout of a client.
 const BLOCK_SECONDS: &str = "0.05";
 
@@ -345,7 +345,7 @@ mod tests {
         let moved = increment("-MOVED 7 127.0.0.1:7602\r\n").await.expect_err("elsewhere");
         let there = Leader::At(([127, 0, 0, 1], 7602).into());
         assert_eq!((moved.kind, moved.leader), (Kind::Fail, Some(there)));
-        for refused in ["TRYAGAIN x", "CLUSTERDOWN x", "LOADING x", "OOM x"] {
+        for refused in ["TRYAGAIN x", "CLUSTERDOWN x", "LOADING x", "NOTAPPLIED x", "OOM x"] {
             let answer = format!("-{refused}\r\n").leak();
             let failure = increment(answer).await.expect_err(refused);
             assert_eq!((failure.kind, &*failure.why), (Kind::Fail, refused));

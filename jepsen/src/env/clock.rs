@@ -1,0 +1,112 @@
+//! A wall clock of a node's own, by libfaketime.
+//!
+//! The library is preloaded into the node, and adds the offset in a file to each reading of the wall clock. Monotonic
+//! clocks stay true: the node reads some of them without the C library, so they could only be made to disagree.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::system::ToolError;
+use super::{EnvError, cannot};
+
+/// Where distributions put the library, below `/usr`.
+const FOLDERS: [&str; 5] =
+    ["lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu", "lib64", "lib", "local/lib"];
+/// The variant for programs with threads.
+const LIBRARY: &str = "libfaketimeMT.so.1";
+
+/// Returns the path of libfaketime.
+pub fn library() -> Result<PathBuf, ToolError> {
+    let files = FOLDERS.map(|folder| Path::new("/usr").join(folder).join("faketime").join(LIBRARY));
+    let missing = ToolError::Missing { name: "libfaketime", package: "faketime" };
+    files.into_iter().find(|file| file.is_file()).ok_or(missing)
+}
+
+/// A wall clock that can be set.
+#[derive(Debug)]
+pub struct Clock {
+    library: PathBuf,
+    /// Holds the offset.
+    file: PathBuf,
+    /// The processes that have used it.
+    pids: Vec<u32>,
+}
+
+impl Clock {
+    /// Makes one that is right, and keeps its offset in this file.
+    pub fn new(file: PathBuf) -> Result<Self, EnvError> {
+        let clock = Self { library: library()?, file, pids: Vec::new() };
+        clock.set(0)?;
+        Ok(clock)
+    }
+
+    /// Returns the variables that make a process use it.
+    pub fn environment(&self) -> [(&'static str, PathBuf); 5] {
+        [
+            ("LD_PRELOAD", self.library.clone()),
+            ("FAKETIME_TIMESTAMP_FILE", self.file.clone()),
+            ("FAKETIME_NO_CACHE", "1".into()),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
+            ("NO_FAKE_STAT", "1".into()),
+        ]
+    }
+
+    /// Notes a process that uses it. If that is killed, the library leaves shared memory behind.
+    pub fn adopt(&mut self, pid: u32) {
+        self.pids.push(pid);
+    }
+
+    /// Sets it so far ahead of the true time.
+    pub fn set(&self, offset_ms: i64) -> Result<(), EnvError> {
+        // Renamed into place, so that no reading finds half a file.
+        let next = self.file.with_extension("next");
+        let written =
+            fs::write(&next, offset(offset_ms)).and_then(|()| fs::rename(next, &self.file));
+        written
+            .map_err(|error| cannot(&format!("{} cannot be written", self.file.display()), error))
+    }
+
+    /// Returns whether this process has the library loaded, and a program that reads the clock finds it so far ahead.
+    pub fn is_ahead_for(&self, pid: u32, offset_ms: i64) -> bool {
+        let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
+        let readings = (date_ms(&[]), date_ms(&self.environment()), date_ms(&[]));
+        let (Some(before), Some(read), Some(after)) = readings else { return false };
+        maps.contains(LIBRARY) && (before - 1..=after + 1).contains(&(read - offset_ms))
+    }
+}
+
+impl Drop for Clock {
+    fn drop(&mut self) {
+        // A file that stays in the run's folder does no harm.
+        drop(fs::remove_file(&self.file));
+        for pid in &self.pids {
+            // They are gone if the process ended in order.
+            drop(fs::remove_file(format!("/dev/shm/faketime_shm_{pid}")));
+            drop(fs::remove_file(format!("/dev/shm/sem.faketime_sem_{pid}")));
+        }
+    }
+}
+
+/// Returns an offset as the library reads it: in seconds, with a sign.
+fn offset(ms: i64) -> String {
+    let sign = if ms < 0 { '-' } else { '+' };
+    format!("{sign}{}.{:03}\n", ms.unsigned_abs() / 1_000, ms.unsigned_abs() % 1_000)
+}
+
+/// Returns the wall clock in Unix milliseconds, as a program with these variables reads it.
+fn date_ms(environment: &[(&str, PathBuf)]) -> Option<i64> {
+    let date =
+        Command::new("date").arg("+%s%3N").envs(environment.iter().cloned()).output().ok()?;
+    String::from_utf8_lossy(&date.stdout).trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_below_a_second_keep_their_sign() {
+        assert_eq!([0, -128, 61_005].map(offset), ["+0.000\n", "-0.128\n", "+61.005\n"]);
+    }
+}
