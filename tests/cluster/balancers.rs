@@ -21,22 +21,20 @@ struct Balancer {
 }
 
 impl Balancer {
-    /// Starts a program with these settings, if it is installed.
-    fn start(program: &str, flags: &[&str], address: SocketAddr, file: &Path) -> Option<Self> {
+    /// Starts a program with these settings.
+    fn start(program: &str, flags: &[&str], address: SocketAddr, file: &Path) -> Self {
         let (mut command, log) =
             (Command::new(program), fs::File::create(file.with_extension("log")));
         let log = log.expect("a new file");
         let outputs = (log.try_clone().expect("a file"), log);
         command.args(flags).stdin(Stdio::null()).stdout(outputs.0).stderr(outputs.1);
-        let Ok(child) = command.spawn() else {
-            println!("not run: {program} is not installed");
-            return None;
-        };
+        let child = command.spawn().unwrap_or_else(|error| panic!("{program}: {error}"));
+        let balancer = Self { address, child };
         eventually(&format!("{program} passes requests on"), || {
             let answer = Client::new(address).send("GET", "/readyz", &[], b"").ok()?;
             (answer.status == 200).then_some(())
         });
-        Some(Self { address, child })
+        balancer
     }
 }
 
@@ -58,7 +56,7 @@ fn settings(cluster: &Cluster, begin: &str) -> String {
     })
 }
 
-fn haproxy(cluster: &Cluster) -> Option<Balancer> {
+fn haproxy(cluster: &Cluster) -> Balancer {
     let (file, address) = (cluster.root.path().join("haproxy.cfg"), free());
     let settings = format!(
         "defaults\n    mode http\n    timeout client 65s\n\
@@ -69,7 +67,7 @@ fn haproxy(cluster: &Cluster) -> Option<Balancer> {
     Balancer::start("haproxy", &["-db", "-f", file.to_str().expect("text")], address, &file)
 }
 
-fn nginx(cluster: &Cluster) -> Option<Balancer> {
+fn nginx(cluster: &Cluster) -> Balancer {
     let (root, address) = (cluster.root.path(), free());
     let file = root.join("nginx.conf");
     let at = root.display();
@@ -89,13 +87,11 @@ fn nginx(cluster: &Cluster) -> Option<Balancer> {
 }
 
 #[test]
+#[ignore = "needs HAProxy and nginx: apt-get install haproxy nginx-light"]
 fn behind_balancers_a_rolling_restart_fails_no_request() {
     let mut cluster = Cluster::found_with(SMALL, 3);
     let balancers = [haproxy(&cluster), nginx(&cluster)];
-    let addresses: Vec<_> = balancers.iter().flatten().map(|it| it.address).collect();
-    if addresses.is_empty() {
-        return;
-    }
+    let addresses = balancers.iter().map(|it| it.address).collect();
     let load = Load::start_at(addresses, seed(), Plan::default());
     for round in 0..rounds() {
         load.wait_for(200);

@@ -1,9 +1,7 @@
-//! The load generator, as `steadfast bench` runs it: a program that `cargo test` and `cargo build` make beside the
-//! server, but not `cargo test --test cluster` alone.
+//! The load generator, as `steadfast bench` runs it.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
@@ -14,8 +12,6 @@ use crate::harness::turn;
 use crate::process::PROGRAM;
 
 fn bench(arguments: &str) -> Command {
-    let program = Path::new(PROGRAM).with_file_name("steadfast-bench");
-    assert!(program.exists(), "{} is not built: run `cargo build` first", program.display());
     let mut command = Command::new(PROGRAM);
     command.env("STEADFAST_SEGMENT_BYTES", "16MiB").stdin(Stdio::null());
     command.arg("bench").args(arguments.split(' '));

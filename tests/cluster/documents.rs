@@ -150,22 +150,15 @@ fn with_program(command: &str) -> String {
 
 /// Returns a command that names the program alone, and not where a build puts it.
 fn named(command: &str) -> String {
-    let builds = ["target/quick/", "target/release/", "target/debug/"];
+    let builds = ["target/release/", "target/debug/"];
     builds.iter().fold(command.to_owned(), |command, build| command.replace(build, ""))
 }
 
 /// Runs the blocks that are for a cluster of dev, and returns how many commands there were.
 fn run(blocks: &[Block]) -> usize {
-    let has_programs = blocks.iter().any(|block| matches!(block.kind, Kind::Program(_)));
-    let mut dev = if has_programs { Dev::start(&[]) } else { Dev::start_steady() };
-    let nodes = dev.up();
+    let mut dev = Dev::start_steady();
+    dev.up();
     let mut ran = 0;
-    if has_programs {
-        // The one that they ask first.
-        let first = Pid::from_raw(nodes[0].cast_signed()).expect("no node is process 0");
-        kill_process(first, Signal::KILL).expect("it runs");
-        Language::ALL.iter().for_each(|language| run_program(&dev, *language, blocks));
-    }
     for block in blocks.iter().filter(|block| block.kind == Kind::Run) {
         for command in &block.commands {
             let output = dev.script(&with_program(command)).output().expect("a shell");
@@ -184,10 +177,6 @@ fn run_program(dev: &Dev, language: Language, blocks: &[Block]) {
     let blocks: Vec<_> = blocks.collect();
     let Some(first) = blocks.first() else { return };
     let ([program, flag], mark) = language.runs_with();
-    if Command::new(program).arg("--version").output().is_err() {
-        println!("not run: {}: {program} is not installed", first.place);
-        return;
-    }
     let texts: Vec<_> =
         blocks.iter().flat_map(|block| &block.commands).map(String::as_str).collect();
     let text = texts.join("\n\n");
@@ -207,10 +196,8 @@ fn every_command_of_the_documents_is_run_or_says_why_not() {
     let mut ran = 0;
     for document in documents() {
         let blocks = blocks(&document);
-        let runs = |block: &&Block| matches!(block.kind, Kind::Run | Kind::Program(_));
-        let runs: Vec<_> = blocks.iter().filter(runs).cloned().collect();
-        if !runs.is_empty() {
-            ran += run(&runs);
+        if blocks.iter().any(|block| block.kind == Kind::Run) {
+            ran += run(&blocks);
         }
         for block in blocks.iter().filter(|block| block.kind == Kind::Read) {
             println!("not run: {}: {}", block.place, block.reason.as_deref().unwrap_or_default());
@@ -218,6 +205,24 @@ fn every_command_of_the_documents_is_run_or_says_why_not() {
         }
     }
     assert!(COMMANDS_MIN <= ran, "{ran} commands were found");
+}
+
+#[test]
+#[ignore = "needs python3 and node"]
+fn programs_of_the_documents_work_with_one_node_dead() {
+    let has_programs =
+        |blocks: &Vec<Block>| blocks.iter().any(|block| matches!(block.kind, Kind::Program(_)));
+    let found: Vec<_> = documents().iter().map(|it| blocks(it)).filter(has_programs).collect();
+    assert!(!found.is_empty(), "no document has programs");
+    for blocks in found {
+        let mut dev = Dev::start(&[]);
+        // The one that they ask first.
+        let first = Pid::from_raw(dev.up()[0].cast_signed()).expect("no node is process 0");
+        kill_process(first, Signal::KILL).expect("it runs");
+        Language::ALL.iter().for_each(|language| run_program(&dev, *language, &blocks));
+        dev.signal(Signal::INT);
+        assert!(dev.ends().success());
+    }
 }
 
 /// Checks that a block's commands and flags exist, by running them with a request for help. Nothing else runs, because
@@ -365,7 +370,11 @@ fn metrics_table(exposed: &str) -> String {
 fn the_document_has_every_metric_of_a_node() {
     let cluster = Cluster::found(SMALL);
     cluster.put(0, "k", b"v");
-    let exposed = cluster.client(0).send("GET", "/metrics", &[], b"").expect("an answer").text();
+    let exposed = cluster
+        .client(0)
+        .send("GET", "/metrics", &[("Accept", "text/plain")], b"")
+        .expect("an answer")
+        .text();
     let table = metrics_table(&exposed);
     assert!(table.contains("`steadfast_log_room_bytes` | gauge |"), "{table}");
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md");

@@ -33,7 +33,7 @@ pub(crate) fn turn() -> Turn {
 }
 
 /// Waits until no other cluster runs, and keeps it so.
-fn alone() -> Turn {
+pub(crate) fn alone() -> Turn {
     Turn::Alone { _guard: TURN.write().unwrap_or_else(PoisonError::into_inner) }
 }
 
@@ -56,14 +56,24 @@ impl Cluster {
         Self::start_in(turn(), program, settings)
     }
 
+    /// Starts the nodes that `make` returns for a new directory.
+    pub(crate) fn start_with(make: impl FnOnce(&Path) -> Vec<Process>) -> Self {
+        Self::start_made(turn(), make)
+    }
+
     fn start_in(turn: Turn, program: &Path, settings: &str) -> Self {
-        let root = tempfile::tempdir().expect("a temporary directory");
-        let mut nodes: Vec<_> =
-            (1..=3).map(|n| Process::new(root.path(), &format!("n{n}"), settings)).collect();
-        for node in &mut nodes {
+        let node = |root: &Path, n| {
+            let mut node = Process::new(root, &format!("n{n}"), settings);
             program.clone_into(&mut node.program);
-            node.start();
-        }
+            node
+        };
+        Self::start_made(turn, |root| (1..=3).map(|n| node(root, n)).collect())
+    }
+
+    fn start_made(turn: Turn, make: impl FnOnce(&Path) -> Vec<Process>) -> Self {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let mut nodes = make(root.path());
+        nodes.iter_mut().for_each(Process::start);
         let cluster = Self { nodes, root, _turn: turn };
         for node in &cluster.nodes {
             eventually("the node lives", || node.answers("/livez").then_some(()));

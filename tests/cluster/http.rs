@@ -32,6 +32,8 @@ pub(crate) enum Failure {
 pub(crate) struct Client {
     address: SocketAddr,
     stream: Option<BufReader<TcpStream>>,
+    /// Sent with each request that has no login of its own.
+    pub(crate) token: Option<&'static str>,
 }
 
 impl Answer {
@@ -60,7 +62,7 @@ impl Answer {
 
 impl Client {
     pub(crate) fn new(address: SocketAddr) -> Self {
-        Self { address, stream: None }
+        Self { address, stream: None, token: None }
     }
 
     /// Sends a request and returns its answer.
@@ -74,6 +76,10 @@ impl Client {
         let mut bytes = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n", self.address);
         for (name, value) in headers {
             bytes.push_str(&format!("{name}: {value}\r\n"));
+        }
+        let has_login = headers.iter().any(|(name, _)| *name == "Authorization");
+        if let Some(token) = self.token.filter(|_| !has_login) {
+            bytes.push_str(&format!("Authorization: Bearer {token}\r\n"));
         }
         if !matches!(method, "GET" | "HEAD") {
             bytes.push_str(&format!("Content-Length: {}\r\n", body.len()));

@@ -1,8 +1,5 @@
-//! The fault-injection harness, as `steadfast jepsen` runs it: a program that `cargo test` and `cargo build` make
-//! beside the server, but not `cargo test --test cluster` alone. Tests that need root and namespaces run only with
-//! `STEADFAST_TEST_NETNS=1`, and then fail if they cannot run.
+//! The fault-injection harness, as `steadfast jepsen` runs it.
 
-use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -10,13 +7,11 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::harness::{Cluster, turn};
+use crate::harness::{Cluster, alone, turn};
 use crate::process::PROGRAM;
 use crate::within;
 
 fn jepsen(arguments: &[&str]) -> Command {
-    let harness = Path::new(PROGRAM).with_file_name("steadfast-jepsen");
-    assert!(harness.exists(), "{} is not built: run `cargo build` first", harness.display());
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").arg("jepsen").args(arguments);
     command.stdin(Stdio::null());
@@ -145,15 +140,8 @@ fn a_run_that_is_interrupted_leaves_no_process() {
 }
 
 #[test]
+#[ignore = "needs root, loop devices and iproute2"]
 fn power_cuts_lose_nothing_and_nothing_of_the_run_stays() {
-    if std::env::var_os("STEADFAST_TEST_NETNS").is_none_or(|value| value != "1") {
-        // Straight to standard error, which the test runner does not capture.
-        drop(writeln!(
-            std::io::stderr(),
-            "SKIPPED, NOT PASSED: power cuts in namespaces. Run it as root with STEADFAST_TEST_NETNS=1"
-        ));
-        return;
-    }
     let _turn = turn();
     let root = tempfile::tempdir().expect("a temporary directory");
     let folder = root.path().join("run");
@@ -177,6 +165,7 @@ fn power_cuts_lose_nothing_and_nothing_of_the_run_stays() {
 
 #[test]
 fn the_doctor_names_every_fault_and_leaves_nothing() {
+    let _turn = turn();
     let mut doctor = jepsen(&["doctor"]);
     let doctor = doctor.stdout(Stdio::piped()).spawn().expect("the program starts");
     let name = format!("sj{:x}", doctor.id());
@@ -185,7 +174,7 @@ fn the_doctor_names_every_fault_and_leaves_nothing() {
     let said = String::from_utf8_lossy(&ended.stdout);
     println!("{said}");
     assert!(ended.status.success(), "{}", ended.status);
-    for name in ["kill", "partition", "power-cut", "disk-freeze", "bit-flip", "netns", "local"] {
+    for name in ["kill", "partition", "power-cut", "disk-freeze", "clock-jump", "netns", "local"] {
         assert!(said.lines().any(|line| line.starts_with(name)), "{name} is missing in: {said}");
     }
     assert_eq!(made_by(&name), [""; 0]);
@@ -203,16 +192,10 @@ fn made_by(name: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root, loop devices and iproute2"]
 fn what_a_killed_run_left_is_healed_by_the_next_start() {
-    if std::env::var_os("STEADFAST_TEST_NETNS").is_none_or(|value| value != "1") {
-        drop(writeln!(
-            std::io::stderr(),
-            "SKIPPED, NOT PASSED: healing what a killed run left. Run it as root with \
-             STEADFAST_TEST_NETNS=1"
-        ));
-        return;
-    }
-    let _turn = turn();
+    // Another run would heal it first.
+    let _turn = alone();
     let root = tempfile::tempdir().expect("a temporary directory");
     let folder = root.path().join("run");
     let dir = folder.to_str().expect("a plain name");
@@ -296,10 +279,8 @@ fn a_cluster_that_is_there_is_driven_and_left_as_it_was() {
 }
 
 #[test]
+#[cfg(not(feature = "mutants"))]
 fn a_build_that_cannot_be_broken_says_so() {
-    if cfg!(feature = "mutants") {
-        return;
-    }
     let ended = run(&["mutants", "--id", "no-fsync"]);
     let said = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(2), "{said}");

@@ -8,7 +8,9 @@
 //!   segments     the log's bytes on disk, found without the program's help
 //!   founding leaders stops directories input peers views pressure size tokens    what is done to them
 //!   membership   nodes come and go by the commands of operators
-//!   upgrade      rolling upgrades from released builds
+//!   compat       the data of releases, and rolling upgrades from them
+//!   cases        ordinary requests and commands that once went wrong
+//!   clocks       wall clocks that are wrong
 //!   connections  clients that are slow, silent or gone
 //!   balancers    nginx and HAProxy in front of three nodes
 //!   refused      bad JSON, and what every route refuses
@@ -30,8 +32,7 @@
 //! `STEADFAST_TEST_ROUNDS` is how often leaders are killed (3 by default); all other counts follow from it. A failed
 //! test prints what the nodes wrote to standard error, and its seed. `STEADFAST_TEST_KEYS` and
 //! `STEADFAST_TEST_BULK_KEYS` are how many keys are listed while a leader dies, and how many are copied between
-//! clusters. `STEADFAST_TEST_RELEASED` is the folder of released builds: by default `../shared/released`, beside the
-//! repository. `STEADFAST_TEST_NETNS=1` also runs, as root, the tests that need namespaces and disks.
+//! clusters. A test that needs root or another program is ignored, and says what it needs; `-- --ignored` runs those.
 
 #![expect(clippy::disallowed_methods, reason = "real processes live in real time")]
 #![expect(clippy::print_stdout, reason = "what was measured, and what a failed test needs")]
@@ -41,9 +42,12 @@ use std::time::{Duration, Instant};
 mod balancers;
 mod bench;
 mod bulk;
+mod cases;
 mod channels;
 mod client;
+mod clocks;
 mod commands;
+mod compat;
 mod connections;
 mod data;
 mod dev;
@@ -68,7 +72,6 @@ mod segments;
 mod size;
 mod stops;
 mod tokens;
-mod upgrade;
 mod views;
 mod waits;
 

@@ -25,6 +25,8 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_steadfast");
 /// Ports from which nodes get theirs: below those that the system gives to connections, so that
 /// nobody takes a node's port while the node is down.
 const PORTS: std::ops::Range<u16> = 12_000..26_000;
+/// Those of them that the data of releases names.
+pub(crate) const PORTS_RECORDED: std::ops::Range<u16> = 17_801..17_815;
 /// Where base ports lie: in blocks of four hundred, ten in each.
 const BASES: std::ops::Range<u16> = 26_000..32_000;
 
@@ -38,6 +40,8 @@ pub(crate) struct Process {
     pub(crate) program: PathBuf,
     /// All variables that it gets.
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
+    /// The token that its clients send.
+    pub(crate) token: Option<&'static str>,
     /// Its settings file.
     config: PathBuf,
     stderr: PathBuf,
@@ -52,7 +56,7 @@ impl Process {
         let stderr = root.join(format!("{name}.stderr"));
         let (data, program) = (root.join(name), PROGRAM.into());
         let (http, peer, environment) = (free(), free(), Vec::new());
-        Self { data, http, peer, program, environment, config, stderr, child: None }
+        Self { data, http, peer, program, environment, token: None, config, stderr, child: None }
     }
 
     /// Starts it. Its output is appended to that of its earlier processes.
@@ -183,7 +187,9 @@ impl Process {
     }
 
     pub(crate) fn client(&self) -> Client {
-        Client::new(self.http)
+        let mut client = Client::new(self.http);
+        client.token = self.token;
+        client
     }
 
     /// Returns whether it answers requests with success at `target`.
@@ -272,7 +278,7 @@ pub(crate) fn free() -> SocketAddr {
     loop {
         let offset = NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(start) % ports;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORTS.start + offset));
-        if TcpListener::bind(address).is_ok() {
+        if !PORTS_RECORDED.contains(&address.port()) && TcpListener::bind(address).is_ok() {
             return address;
         }
     }

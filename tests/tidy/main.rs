@@ -5,7 +5,7 @@
 //! - *Randomness*: simulations are deterministic, because nothing in `raft/` uses an unseeded generator.
 //! - *Crates*: who depends on whom.
 //! - *Sizes*: lines of a file and of a function.
-//! - *Left-overs*: nothing unfinished, nothing that is not ASCII, no test that is never run.
+//! - *Left-overs*: nothing unfinished, nothing that is not ASCII, no test that is ignored without saying what it needs.
 //! - *Documents*: see [`documents`].
 //!
 //! A rule is a function from one file to its complaints, so each is tested on a small bad input. Code is searched by
@@ -77,6 +77,8 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("openraft_rt_tokio", &["raft/src/runtime/"]),
     ("sled", &["raft/src/snapshot/sled"]),
     ("axum", &["src/http/", "bench/examples/"]),
+    ("steadfast_jepsen", &["src/bin/", "jepsen/"]),
+    ("steadfast_bench", &["src/bin/"]),
 ];
 
 /// Names that use or depend on an unseeded generator: simulations must be deterministic.
@@ -105,6 +107,7 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast", "steadfast-cli"),
     ("steadfast", "steadfast-raft"),
     ("steadfast", "steadfast-jepsen"),
+    ("steadfast", "steadfast-bench"),
     ("steadfast-jepsen", "steadfast-cli"),
     ("steadfast-bench", "steadfast-cli"),
 ];
@@ -347,13 +350,16 @@ fn left_overs(source: &Source) -> Vec<String> {
         concat!("to", "do!"),
         concat!("unimple", "mented!"),
         concat!("db", "g!"),
-        concat!("#[ig", "nore"),
     ];
     let mut complaints = Vec::new();
     for (i, line) in source.text.lines().enumerate() {
         let at = format!("{}:{}", source.path, i + 1);
         for mark in MARKS.iter().filter(|mark| line.contains(**mark)) {
             complaints.push(format!("{at}: {mark}"));
+        }
+        let ignores = line.split_once(concat!("#[ig", "nore"));
+        if ignores.is_some_and(|(_, reason)| !reason.starts_with(" = \"needs ")) {
+            complaints.push(format!("{at}: an ignored test says what it needs"));
         }
         if !line.is_ascii() {
             complaints.push(format!("{at}: not ASCII"));
@@ -601,7 +607,12 @@ mod bite {
     #[test]
     fn left_overs_bite() {
         bites(left_overs, "src/main.rs", concat!("// TO", "DO: later"), "// to do nothing");
-        bites(left_overs, "src/main.rs", concat!("#[ig", "nore]"), "ignore(this)");
+        bites(
+            left_overs,
+            "src/main.rs",
+            concat!("#[ig", "nore]"),
+            concat!("#[ig", "nore = \"needs root\"]"),
+        );
         bites(left_overs, "Cargo.toml", "# \u{2013}", "# -");
     }
 

@@ -207,6 +207,8 @@ fn a_linearizable_object_is_never_called_invalid() {
         without_unseen(&mut ops);
         assert_eq!(witness(&ops), Ok(()), "{plan:?} {ops:#?}");
         assert!(!matches!(zones(&ops), Zones::Illegal(_)), "{plan:?} {ops:#?}");
+        let poor = Budget { memory_bytes: 1 << 10, ..AMPLE };
+        assert!(matches!(search(&ops, poor), Search::GaveUp(_)));
         let brief = Budget { time: Duration::from_millis(200), ..AMPLE };
         assert_ne!(search(&ops, brief), Search::Illegal, "{plan:?} {ops:#?}");
         for op in &mut ops {
@@ -456,8 +458,13 @@ fn leaving_out_never_makes_a_right_history_wrong() {
     }
 }
 
-/// Histories with verdicts, as `corpus/etcd.txt` describes them.
-const ETCD: &str = include_str!("../../../corpus/etcd.txt");
+/// Reads the histories of etcd in the tests of Porcupine. A line is `history NAME linearizable|illegal`, or an event:
+/// process, type, function and values, as in `2 ok cas 3 0`.
+fn etcd() -> String {
+    let folder =
+        std::env::var("STEADFAST_TEST_HISTORIES").expect("STEADFAST_TEST_HISTORIES is set");
+    std::fs::read_to_string(format!("{folder}/etcd.txt")).expect("the folder has etcd.txt")
+}
 
 struct Known<'a> {
     name: &'a str,
@@ -465,10 +472,10 @@ struct Known<'a> {
     ops: Vec<Op>,
 }
 
-fn known() -> Vec<Known<'static>> {
+fn known(text: &str) -> Vec<Known<'_>> {
     let mut histories: Vec<Known<'_>> = Vec::new();
     let mut waiting: BTreeMap<&str, usize> = BTreeMap::new();
-    for (at, line) in ETCD.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
+    for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
         let at = at as u64;
         let words: Vec<&str> = line.split(' ').collect();
         let number = |i: usize| words.get(i).map(|word: &&str| word.parse().expect("a value"));
@@ -509,8 +516,10 @@ fn known() -> Vec<Known<'static>> {
 }
 
 #[test]
+#[ignore = "needs etcd.txt, in the folder that STEADFAST_TEST_HISTORIES names"]
 fn the_search_agrees_with_known_verdicts_of_etcd() {
-    let histories = known();
+    let text = etcd();
+    let histories = known(&text);
     assert_eq!(histories.len(), 102);
     assert_eq!(histories.iter().filter(|history| history.is_linearizable).count(), 23);
     for Known { name, is_linearizable, ops } in histories {
@@ -520,10 +529,12 @@ fn the_search_agrees_with_known_verdicts_of_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd.txt, in the folder that STEADFAST_TEST_HISTORIES names"]
 fn another_checker_agrees_with_known_verdicts_of_etcd() {
+    let text = etcd();
     // It takes long where many operations are open.
     let quick = |known: &Known<'_>| known.ops.iter().filter(|op| op.is_open()).count() < 11;
-    let histories: Vec<Known<'_>> = known().into_iter().filter(quick).collect();
+    let histories: Vec<Known<'_>> = known(&text).into_iter().filter(quick).collect();
     assert!(10 < histories.len());
     for Known { name, is_linearizable, ops } in histories {
         assert_eq!(todc(&ops), is_linearizable, "{name}");
@@ -532,11 +543,6 @@ fn another_checker_agrees_with_known_verdicts_of_etcd() {
 
 #[test]
 fn a_search_without_time_or_memory_gives_up() {
-    let histories = known();
-    let longest = histories.iter().max_by_key(|known| known.ops.len()).expect("there are some");
-    let poor = Budget { memory_bytes: 1 << 10, ..AMPLE };
-    assert!(matches!(search(&longest.ops, poor), Search::GaveUp(_)));
-
     // Many open compare-and-swaps that may be next at any time, and a read that none explains.
     let mut ops: Vec<Op> = Vec::new();
     for i in 0..40 {

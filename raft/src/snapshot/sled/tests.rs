@@ -338,6 +338,9 @@ fn reading_takes_what_the_largest_snapshot_has() {
 /// moments, and looks at what it left.
 #[test]
 fn a_kill_at_any_moment_leaves_whole_snapshots() {
+    if let Some(root) = std::env::var_os(CHILD_ROOT) {
+        return child(Path::new(&root));
+    }
     let directory = tempfile::tempdir().unwrap();
     let seed = crate::seed();
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
@@ -359,8 +362,9 @@ fn a_kill_at_any_moment_leaves_whole_snapshots() {
 /// Starts the child, kills it after some of the steps that it reports, and returns the last
 /// snapshot that it says it published.
 fn run_child(root: &Path, rng: &mut Xoshiro256PlusPlus, context: &str) -> Option<u64> {
+    let test = "snapshot::sled::tests::a_kill_at_any_moment_leaves_whole_snapshots";
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "snapshot::sled::tests::child", "--nocapture", "--test-threads=1"])
+        .args(["--exact", test, "--nocapture", "--test-threads=1"])
         .env(CHILD_ROOT, root)
         .stdout(Stdio::piped())
         .spawn()
@@ -377,11 +381,9 @@ fn run_child(root: &Path, rng: &mut Xoshiro256PlusPlus, context: &str) -> Option
     seen.iter().rev().find_map(|line| line.strip_prefix("published ")?.parse().ok())
 }
 
-/// Not a test but the process that is killed; as a test of its own it does nothing.
-#[test]
-fn child() {
-    let Some(root) = std::env::var_os(CHILD_ROOT) else { return };
-    let snapshots = SledSnapshots::open(Path::new(&root)).unwrap();
+/// The process that is killed.
+fn child(root: &Path) {
+    let snapshots = SledSnapshots::open(root).unwrap();
     snapshots.clean().unwrap();
     let listed = snapshots.list(GROUP).unwrap();
     for index in listed.first().map_or(1, |newest| newest.index + 1).. {

@@ -1,0 +1,167 @@
+//! A client of one node, by HTTP, the Redis protocol and the command line.
+//!
+//! Bytes are Latin-1 text here, in commands and in replies, so that any of them fit into JSON.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use super::releases::run;
+use crate::PATIENCE;
+use crate::http::{Answer, Client};
+use crate::process::{Process, free};
+
+/// The token of these clusters. It is part of the recorded data, and protects nothing else.
+const TOKEN: &str = "the-token-of-these-test-clusters";
+const REDIS_ENV: &str = "STEADFAST_REDIS";
+
+/// Gives a node what releases since 0.2 have: a token, a Redis port, and so little memory that it evicts.
+pub(super) fn equip(node: &mut Process, root: &Path) {
+    let file = root.join("token");
+    fs::write(&file, TOKEN).expect("a temporary directory");
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("it is there");
+    node.token = Some(TOKEN);
+    node.environment.extend([
+        ("STEADFAST_TOKEN_FILE", file),
+        ("STEADFAST_MEMORY_MAX", "4MiB".into()),
+        (REDIS_ENV, free().to_string().into()),
+    ]);
+}
+
+/// Connections to one node.
+pub(super) struct Session {
+    pub(super) http: Client,
+    redis: Option<BufReader<TcpStream>>,
+    program: PathBuf,
+    environment: Vec<(&'static str, PathBuf)>,
+}
+
+impl Session {
+    pub(super) fn open(node: &Process) -> Self {
+        let redis = node.environment.iter().find(|(name, _)| *name == REDIS_ENV);
+        let redis = redis.map(|(_, address)| {
+            let stream = TcpStream::connect(&*address.to_string_lossy()).expect("it listens");
+            stream.set_read_timeout(Some(PATIENCE)).expect("a time");
+            BufReader::new(stream)
+        });
+        let mut environment = node.environment.clone();
+        environment.push(("STEADFAST_ENDPOINTS", format!("http://{}", node.http).into()));
+        let mut session =
+            Self { http: node.client(), redis, program: node.program.clone(), environment };
+        if session.has_redis() {
+            session.run(&format!("AUTH {TOKEN}"));
+        }
+        session
+    }
+
+    pub(super) fn has_redis(&self) -> bool {
+        self.redis.is_some()
+    }
+
+    /// Sends an HTTP request, which must succeed.
+    #[track_caller]
+    pub(super) fn request(&mut self, method: &str, target: &str, body: &[u8]) -> Answer {
+        let json = [("Content-Type", "application/json")];
+        let headers = if method == "POST" && !body.is_empty() { &json[..] } else { &[] };
+        let answer = self.http.send(method, target, headers, body).expect("an answer");
+        assert!(answer.status < 300, "{method} {target}: {} {}", answer.status, answer.text());
+        answer
+    }
+
+    /// Runs a command of the node's own program, which must succeed.
+    #[track_caller]
+    pub(super) fn cli(&self, words: &str) {
+        let mut command = Command::new(&self.program);
+        run(command.env_clear().envs(self.environment.clone()).args(words.split(' ')));
+    }
+
+    /// Runs a Redis command, which must succeed. Its words are separated by single spaces.
+    #[track_caller]
+    pub(super) fn run(&mut self, command: &str) -> Value {
+        self.call(&command.split(' ').collect::<Vec<_>>())
+    }
+
+    /// The same, with any words.
+    #[track_caller]
+    pub(super) fn call(&mut self, words: &[&str]) -> Value {
+        self.send(words);
+        self.reply().unwrap_or_else(|error| panic!("{:.200}: {error}", words.join(" ")))
+    }
+
+    /// Runs a Redis command that may be refused.
+    pub(super) fn attempt(&mut self, command: &str) -> Result<Value, String> {
+        self.send(&command.split(' ').collect::<Vec<_>>());
+        self.reply()
+    }
+
+    /// Runs commands as one pipeline. All must succeed.
+    pub(super) fn pipeline(&mut self, commands: impl IntoIterator<Item = String>) {
+        let commands: Vec<_> = commands.into_iter().collect();
+        commands.iter().for_each(|command| self.send(&command.split(' ').collect::<Vec<_>>()));
+        for command in commands {
+            self.reply().unwrap_or_else(|error| panic!("{command:.200}: {error}"));
+        }
+    }
+
+    pub(super) fn send(&mut self, words: &[&str]) {
+        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+        for word in words {
+            bytes.extend(format!("${}\r\n", word.chars().count()).bytes());
+            bytes.extend(word.chars().map(|c| u8::try_from(c).expect("Latin-1")));
+            bytes.extend(b"\r\n");
+        }
+        self.stream().get_mut().write_all(&bytes).expect("it reads");
+    }
+
+    /// Reads a whole reply. It is an error if any part of it is one.
+    pub(super) fn reply(&mut self) -> Result<Value, String> {
+        let mut line = String::new();
+        self.stream().read_line(&mut line).expect("a reply");
+        let (kind, rest) = line.trim_end().split_at_checked(1).expect("the connection is open");
+        match (kind, rest.parse::<usize>()) {
+            ("-", _) => Err(rest.to_owned()),
+            ("+", _) => Ok(rest.into()),
+            (":", _) => Ok(rest.parse::<i64>().expect("a number").into()),
+            ("$" | "*", Err(_)) => Ok(Value::Null),
+            ("$", Ok(length)) => {
+                let mut bytes = vec![0; length + 2];
+                self.stream().read_exact(&mut bytes).expect("it is whole");
+                Ok(latin1(&bytes[..length]).into())
+            }
+            ("*", Ok(count)) => {
+                let items: Vec<_> = (0..count).map(|_| self.reply()).collect();
+                items.into_iter().collect()
+            }
+            _ => panic!("not a reply: {line:?}"),
+        }
+    }
+
+    fn stream(&mut self) -> &mut BufReader<TcpStream> {
+        self.redis.as_mut().expect("the node has a Redis port")
+    }
+}
+
+pub(super) fn latin1(bytes: &[u8]) -> String {
+    bytes.iter().copied().map(char::from).collect()
+}
+
+/// Returns the path of any key.
+pub(super) fn path_of(key: &[u8]) -> String {
+    use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+    format!("/v1/kv?key64={}", BASE64_URL_SAFE_NO_PAD.encode(key))
+}
+
+#[track_caller]
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_else(|| panic!("not text: {value}"))
+}
+
+#[track_caller]
+pub(super) fn list(value: &Value) -> &[Value] {
+    value.as_array().unwrap_or_else(|| panic!("not a list: {value}"))
+}
