@@ -250,10 +250,7 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     let mut settings = write_plan(options, &schedule)?;
     let changes_members = schedule.kinds().contains(&Nemesis::Membership);
     let spares = if changes_members { SPARES } else { 0 };
-    let mut env = environment(options, spares).await?;
-    if schedule.kinds().into_iter().any(Nemesis::needs_clock) {
-        env.add_clocks()?;
-    }
+    let mut env = environment(options, &schedule, spares).await?;
     let observer = create_cluster(&mut env, options.nodes, options.shards).await?;
     if options.workload.evicts() {
         set_eviction(&env).await?;
@@ -353,7 +350,7 @@ fn write_plan(options: &Options, schedule: &Schedule) -> Result<Settings, RunErr
 }
 
 /// Cleans up after earlier runs and creates the environment.
-async fn environment(options: &Options, spares: u32) -> Result<Env, RunError> {
+async fn environment(options: &Options, schedule: &Schedule, spares: u32) -> Result<Env, RunError> {
     if options.setup.kind == Kind::Netns {
         for run in env::heal()? {
             say(options.quiet, &format!("healed what the run {run} had left behind"));
@@ -372,7 +369,11 @@ async fn environment(options: &Options, spares: u32) -> Result<Env, RunError> {
         commit_s: options.commit_s,
         protocol: options.protocol,
     };
-    Ok(Env::make(&plan).await?)
+    let mut env = Env::make(&plan).await?;
+    if schedule.kinds().into_iter().any(Nemesis::needs_clock) {
+        env.add_clocks()?;
+    }
+    Ok(env)
 }
 
 /// Reads every key through every node, with a time limit if some node is not serving.
