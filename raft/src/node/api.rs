@@ -21,7 +21,7 @@ use crate::types::{
 
 pub use crate::data::collection::{Collection, Content, Held, Kind};
 pub use crate::shard::lookup::Query;
-pub use crate::shard::scan::{Listed, Scan, ScanPage};
+pub use crate::shard::scan::{ItemPage, Listed, Scan, ScanPage};
 pub use crate::transport::peer::Unreachable;
 
 /// What a read asks for.

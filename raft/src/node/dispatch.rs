@@ -99,6 +99,8 @@ impl Inner {
                 Box::pin(async move { self.channels.handle_notify_flags(body).await })
             }
             Kind::Room => Box::pin(ready(self.replicas.handle_room(from, group, body))),
+            Kind::Cursor => Box::pin(ready(self.cursors.handle_cursor(body))),
+            Kind::View => Box::pin(async move { self.views.handle_view(group, body).await }),
             Kind::Exchange | Kind::Sightings => {
                 let text = format!("{kind:?} is not served here");
                 Box::pin(ready(Err(Refused::new(Reason::UnknownKind, text))))

@@ -10,8 +10,10 @@ use tokio::time::{Instant, timeout};
 use super::api::Route;
 use super::bootstrap::Bootstrap;
 use super::channels::Channels;
+use super::commands::cursors::Cursors;
 use super::commands::scripts::Scripts;
 use super::commands::settings;
+use super::commands::views::Views;
 use super::context::Context;
 use super::directory::{self, Directory};
 use super::feed::Feed;
@@ -179,6 +181,8 @@ impl Inner {
             membership,
             feed,
             scripts: Scripts::default(),
+            cursors: Cursors::default(),
+            views: Views::new(ctx(), replicas()),
             writer: Mutex::default(),
         }
     }

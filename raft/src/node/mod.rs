@@ -27,7 +27,9 @@ use tokio::time::Instant;
 use self::api::Route;
 use self::bootstrap::Bootstrap;
 use self::channels::Channels;
+use self::commands::cursors::Cursors;
 use self::commands::scripts::Scripts;
+use self::commands::views::Views;
 use self::context::Context;
 use self::feed::Feed;
 use self::leaders::Leaders;
@@ -62,7 +64,7 @@ mod replicas;
 mod routing;
 mod status;
 
-pub use commands::call;
+pub use commands::{call, cursors, views, walk};
 pub use directory::{identity, peer_memory, stopped};
 pub use membership::{changes, progress};
 pub use replicas::snapshot;
@@ -154,6 +156,8 @@ struct Inner {
     feed: Arc<Feed>,
     channels: Channels,
     scripts: Scripts,
+    cursors: Cursors,
+    views: Views,
     writer: Mutex<Option<WriterTask>>,
 }
 

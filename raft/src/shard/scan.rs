@@ -2,6 +2,8 @@
 //!
 //! A scan iterates over a view of the state, which is free to take, so it holds no lock. It stops at the
 //! first limit reached (keys returned, bytes, or keys examined), and reports how far it got.
+//!
+//! A collection too large for a page is cloned instead, and read in [`ItemPage`]s.
 
 use std::time::Duration;
 
@@ -10,10 +12,18 @@ use tokio::time::Instant;
 
 use super::Shard;
 use super::lookup::ReadFailure;
-use crate::data::collection::{Content, Kind};
+use crate::data::collection::{Collection, Content, Kind};
+use crate::data::map::Pair;
+use crate::data::number;
+use crate::data::zset::Scored;
 use crate::limits::{self, VALUE_BYTES_MAX};
 use crate::state::{State, Stored};
-use crate::types::{Epoch, LogTime, Revision, TtlMs};
+use crate::types::{Epoch, Key, LogTime, Revision, TtlMs};
+
+/// Words at which a page of items ends.
+const ITEM_PAGE_WORDS: usize = 4_096;
+/// Bytes at which it ends.
+const ITEM_PAGE_BYTES: usize = 256 << 10;
 
 /// Which keys to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +70,75 @@ pub struct Listed {
     pub expires_in: Option<TtlMs>,
 }
 
+/// Consecutive items of a collection, as an export has them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ItemPage {
+    /// The items: fields alternate with values, and members with scores.
+    pub words: Vec<Bytes>,
+    /// When each field expires, if some of the hash do. 0 is never.
+    pub ends: Option<Vec<u64>>,
+    /// The index of the next item. `None`: there are no more.
+    pub next: Option<u64>,
+}
+
+impl ItemPage {
+    /// Returns the items from index `start` on, without fields that have expired by `now`. So it
+    /// may be empty without being the last.
+    pub fn of(collection: &Collection, start: u64, now: LogTime) -> Self {
+        let len = collection.len();
+        let start = usize::try_from(start).unwrap_or(usize::MAX).min(len);
+        let mut page = Self { ends: collection.first_end().map(|_| Vec::new()), ..Self::default() };
+        let (words, mut bytes) = (&mut page.words, 0);
+        for (index, entry) in (start..).zip(collection.entries().range(start..len)) {
+            if ITEM_PAGE_WORDS <= words.len() || ITEM_PAGE_BYTES <= bytes {
+                page.next = Some(index as u64);
+                break;
+            }
+            bytes += entry.len();
+            if let Some(ends) = &mut page.ends {
+                match collection.end(entry) {
+                    Some(end) if end <= now => continue,
+                    end => ends.push(end.map_or(0, |end| end.0)),
+                }
+            }
+            match collection.kind() {
+                Kind::String | Kind::List | Kind::Stream | Kind::Bloom => {
+                    words.push(entry.to_bytes());
+                }
+                Kind::Hash => {
+                    let Pair { name, value } = Pair::of(entry);
+                    words.extend([name.to_bytes(), value.to_bytes()]);
+                }
+                Kind::Set => words.push(Pair::of(entry).name.to_bytes()),
+                Kind::SortedSet => {
+                    let Scored { member, score } = Scored::of(entry);
+                    words.extend([member.to_bytes(), number::shown(score).into()]);
+                }
+            }
+        }
+        page
+    }
+}
+
 impl Shard {
+    /// Returns a clone of a key's collection, the state's time and the key's time to live, once the
+    /// local state has `min_applied` mutations.
+    pub async fn collection(
+        &self,
+        key: &Key,
+        min_applied: Revision,
+        deadline: Instant,
+    ) -> Result<Option<(Collection, LogTime, Option<TtlMs>)>, ReadFailure> {
+        self.applied_at_least(min_applied, deadline).await?;
+        let view = self.content().state.clone();
+        let stored = view.get(key).map_err(|_not_owner| ReadFailure::NotOwner(view.epoch()))?;
+        // The state's time does not advance without writes, but TTLs keep running.
+        let now = self.time().current().map_or(view.now(), |current| current.max(view.now()));
+        let left = |due: LogTime| TtlMs(due.0.saturating_sub(now.0).max(1));
+        Ok(stored
+            .and_then(|it| Some((it.collection()?.clone(), view.now(), it.deadline().map(left)))))
+    }
+
     /// Lists keys, linearizably.
     pub async fn scan(&self, scan: &Scan, deadline: Instant) -> Result<ScanPage, ReadFailure> {
         self.confirm(deadline).await?;
@@ -166,7 +244,7 @@ fn stretch(state: &State, keys: Vec<Listed>, upto: Option<&[u8]>) -> ScanPage {
 mod tests {
     use super::*;
     use crate::command::{Command, Condition, Entry};
-    use crate::types::{Key, Slot, Value};
+    use crate::types::{Slot, Value};
 
     fn state(names: &[(&str, Option<u64>)]) -> State {
         let all = Slot::new(0).expect("a slot")..=Slot::new(Slot::COUNT - 1).expect("a slot");

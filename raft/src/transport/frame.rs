@@ -96,6 +96,10 @@ pub enum Kind {
     History = 41,
     /// Which keyspace notifications are published.
     NotifyFlags = 42,
+    /// Which key does this cursor of `SCAN` stand for? Since release 0.3.
+    Cursor = 43,
+    /// Open, read or close a view of a collection of this group. Since release 0.3.
+    View = 44,
     /// Bootstrap: be this node of this cluster.
     Claim = 33,
     /// Bootstrap: forget that claim.
@@ -106,7 +110,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::Append,
         Self::Vote,
         Self::PreVote,
@@ -128,6 +132,8 @@ impl Kind {
         Self::Room,
         Self::History,
         Self::NotifyFlags,
+        Self::Cursor,
+        Self::View,
         Self::Claim,
         Self::Release,
         Self::Found,

@@ -1,6 +1,6 @@
 //! What clients can ask of a [`Node`]: single keys here, named operations in [`call`], listings in
-//! [`scan`], and cluster-wide [`settings`]. The only state of this part is the cache of
-//! [`scripts`].
+//! [`scan`], iteration in [`walk`], and cluster-wide [`settings`]. The state of this part is the
+//! caches of [`scripts`] and [`cursors`], and the open [`views`].
 
 use tokio::time::Instant;
 
@@ -11,12 +11,16 @@ use super::api::{
 use crate::command::Command;
 use crate::data::access::Permission;
 use crate::shard::Shard;
-use crate::types::{Key, ShardId};
+use crate::transport::peer::Peer;
+use crate::types::{Key, Release, ShardId};
 
 pub mod call;
+pub mod cursors;
 mod scan;
 pub(super) mod scripts;
 pub(super) mod settings;
+pub mod views;
+pub mod walk;
 
 impl Node {
     /// Changes a key. Panics if the command names none.
@@ -56,4 +60,10 @@ impl Node {
         }
         Ok(shards)
     }
+}
+
+/// Whether a node understands frames about cursors and views: an earlier release does not.
+fn knows_paging(peer: &Peer) -> bool {
+    let release = peer.announced().and_then(|announced| Release::of(&announced.build));
+    release.is_some_and(|release| Release::V0_3 <= release)
 }

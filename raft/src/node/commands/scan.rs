@@ -5,7 +5,9 @@
 //!   s2: b c e f m   (all)     |   page: a b c d e f g, next after g: s1 was not asked beyond
 //! ```
 //!
-//! A page is linearizable per shard, or as stale as it says. It is no snapshot across shards.
+//! Each shard is first asked for its likely share of the page, so a page reads about as many keys
+//! as it returns. A page is linearizable per shard, or as stale as it says. It is no snapshot
+//! across shards.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +15,14 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use crate::data::access::Permission;
+use crate::data::access::{Denied, Permission};
 use crate::limits;
 use crate::node::Node;
 use crate::node::api::{
     Answer, Consistency, Facts, Guarantee, Operation, Page, RequestError, Scanned,
 };
 use crate::shard::scan::{Listed, Scan};
+use crate::types::ShardId;
 
 impl Node {
     /// Lists at most [`limits::PAGE_KEYS_MAX`] keys and about `bytes_max`. A stale page is no older
@@ -33,11 +36,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<Page, RequestError> {
         let permission = if scan.values { Permission::DUMP } else { Permission::SCAN };
-        let granted = self.permit(|rights| {
-            let parts = rights.within(&permission, &scan.prefix)?;
-            Ok(parts.into_iter().map(Bytes::copy_from_slice).collect())
-        })?;
-        let mut prefixes: Vec<Bytes> = granted.unwrap_or_else(|| vec![scan.prefix.clone()]);
+        let mut prefixes = self.permitted_prefixes(&permission, &scan.prefix)?;
         let last = prefixes.pop().expect("without a prefix the list is refused");
         prefixes.retain(|prefix| scan.from <= prefix || scan.from.starts_with(prefix));
         for prefix in prefixes {
@@ -49,6 +48,33 @@ impl Node {
             }
         }
         self.page(Scan { prefix: last, ..scan }, consistency, seen, deadline).await
+    }
+
+    /// Returns the parts of `prefix` that the caller may list: at least one, ascending and disjoint.
+    pub(super) fn permitted_prefixes(
+        &self,
+        permission: &Permission,
+        prefix: &[u8],
+    ) -> Result<Vec<Bytes>, Denied> {
+        let granted = self.permit(|rights| {
+            let parts = rights.within(permission, prefix)?;
+            Ok(parts.into_iter().map(Bytes::copy_from_slice).collect())
+        })?;
+        Ok(granted.unwrap_or_else(|| vec![Bytes::copy_from_slice(prefix)]))
+    }
+
+    /// Lists keys of one shard. It does not check permissions.
+    pub(super) async fn scan_shard(
+        &self,
+        shard: ShardId,
+        scan: Scan,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<Scanned, RequestError> {
+        let operation = Operation::Scan { shard, scan, consistency };
+        let answer = Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
+        let Answer::Scanned(scanned) = answer else { unreachable!("it was a scan") };
+        Ok(*scanned)
     }
 
     async fn page(
@@ -64,17 +90,38 @@ impl Node {
         let share = page_bytes.min(limits::PAGE_BYTES_MAX) / shards.len().max(1);
         let share = share.clamp(1, limits::SCAN_PAGE_BYTES_MAX);
         let scan = Scan { bytes_max: u32::try_from(share).expect("a few MiB"), ..scan };
-        let ask = async |shard| {
+        let ask = |shard, keys_max| {
             let consistency = not_before(consistency, seen.iter().find(|it| it.shard == shard));
-            let operation = Operation::Scan { shard, scan: scan.clone(), consistency };
-            let answer =
-                Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
-            let Answer::Scanned(scanned) = answer else { unreachable!("it was a scan") };
-            Ok::<_, RequestError>(*scanned)
+            self.scan_shard(shard, Scan { keys_max, ..scan.clone() }, consistency, deadline)
         };
-        let stretches = try_join_all(shards.into_iter().map(ask)).await?;
-        Ok(merge(stretches, keys_max))
+        let likely = likely_share(scan.keys_max, shards.len());
+        let first = try_join_all(shards.into_iter().map(|shard| ask(shard, likely))).await?;
+        // Keys with one hash tag are all in one shard.
+        let last = nth_key(&first, keys_max);
+        let (short, mut scanned): (Vec<_>, Vec<_>) = first.into_iter().partition(|it| {
+            let ends_early = |upto| last.as_ref().is_none_or(|last| upto < last);
+            likely < scan.keys_max
+                && it.stretch.keys.len() == likely as usize
+                && it.stretch.upto.as_ref().is_some_and(ends_early)
+        });
+        let again = short.into_iter().map(|it| ask(it.facts.shard, scan.keys_max));
+        scanned.extend(try_join_all(again).await?);
+        scanned.sort_by_key(|it| it.facts.shard);
+        Ok(merge(scanned, keys_max))
     }
+}
+
+/// Returns how many keys of a page a shard rarely exceeds: the mean and four standard deviations.
+fn likely_share(keys_max: u32, shards: usize) -> u32 {
+    let mean = keys_max.div_ceil(u32::try_from(shards.max(1)).unwrap_or(u32::MAX));
+    keys_max.min(mean + 4 * mean.isqrt())
+}
+
+/// Returns the `n`th least key, counting from 1, if there are so many.
+fn nth_key(scanned: &[Scanned], n: usize) -> Option<Bytes> {
+    let mut keys: Vec<_> = scanned.iter().flat_map(|it| &it.stretch.keys).collect();
+    let index = n.checked_sub(1).filter(|index| *index < keys.len())?;
+    Some(keys.select_nth_unstable_by(index, |one, other| one.key.cmp(&other.key)).1.key.clone())
 }
 
 /// Makes a stale read at least as new as an earlier one.
@@ -118,7 +165,7 @@ mod tests {
     use super::*;
     use crate::data::collection::Kind;
     use crate::shard::scan::ScanPage;
-    use crate::types::{Epoch, LogTime, NodeId, Revision, ShardId, Term};
+    use crate::types::{Epoch, LogTime, NodeId, Revision, Term};
 
     fn scanned(keys: &[&'static str], upto: Option<&'static str>) -> Scanned {
         let listed = |key: &&'static str| Listed {

@@ -36,6 +36,7 @@ mod feed;
 mod forwarding;
 mod membership;
 mod namespaces;
+mod paging;
 mod reads;
 mod replicas;
 mod reports;

@@ -345,6 +345,8 @@ where
         | Kind::Room
         | Kind::History
         | Kind::NotifyFlags
+        | Kind::Cursor
+        | Kind::View
         | Kind::Claim
         | Kind::Release
         | Kind::Found => {
