@@ -6,14 +6,13 @@ use std::fmt::Write;
 use bytes::Bytes;
 use steadfast_raft::command::call::Output;
 use steadfast_raft::data::Failure;
-use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Routing, ShardRoute};
 use steadfast_raft::types::{NodeId, Slot};
 
-use super::keys;
 use super::port::Port;
-use super::reply::{count, map, text};
+use super::reply::{map, text};
+use super::scan;
 
 /// The offset from a node's HTTP port to its port for cluster clients: the same on all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -67,14 +66,11 @@ pub(super) async fn answer(
             None => return Err("CLUSTERDOWN this node belongs to no cluster yet".into()),
         },
         (b"KEYSLOT", [key]) => Output::Integer(Slot::of_bytes(key).number().into()),
-        (b"COUNTKEYSINSLOT", [slot]) => {
-            let keys = keys_in(node, slot, usize::MAX).await?;
-            let Output::List(keys) = keys else { return Ok(keys) };
-            count(keys.len())
-        }
+        (b"COUNTKEYSINSLOT", [slot]) => scan::count_in_slot(node, parse_slot(slot)?).await,
         (b"GETKEYSINSLOT", [slot, count]) => {
             let count = str::from_utf8(count).ok().and_then(|it| it.parse().ok());
-            keys_in(node, slot, count.ok_or("ERR Invalid number of keys")?).await?
+            let count = count.ok_or("ERR Invalid number of keys")?;
+            scan::keys_in_slot(node, parse_slot(slot)?, count).await
         }
         (other, _) => {
             let other = other.escape_ascii();
@@ -84,24 +80,9 @@ pub(super) async fn answer(
     })
 }
 
-/// Returns up to `count` keys of a slot that is led here. Scans all keys.
-async fn keys_in(node: &Node, slot: &[u8], count: usize) -> Result<Output, Failure> {
-    let slot = str::from_utf8(slot).ok().and_then(|it| it.parse().ok()).and_then(Slot::new);
-    let slot = slot.ok_or("ERR Invalid slot")?;
-    let page = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
-    let (mut found, mut after) = (Vec::new(), Bytes::new());
-    while found.len() < count {
-        let page = match keys::search(node, &after, None, None, page).await {
-            Ok(page) => page,
-            Err(failed) => return Ok(failed),
-        };
-        let is_in = |key: &Output| matches!(key, Output::Bytes(key) if Slot::of_bytes(key) == slot);
-        found.extend(page.keys.into_iter().filter(is_in));
-        let Some(upto) = page.upto else { break };
-        after = upto;
-    }
-    found.truncate(count);
-    Ok(Output::List(found))
+fn parse_slot(text: &[u8]) -> Result<Slot, Failure> {
+    let slot = str::from_utf8(text).ok().and_then(|it| it.parse().ok()).and_then(Slot::new);
+    slot.ok_or_else(|| "ERR Invalid slot".into())
 }
 
 struct Places<'a> {

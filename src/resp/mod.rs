@@ -21,7 +21,8 @@
 //!     acl          ACL; permissions has what each command requires
 //!     functions    FUNCTION
 //!     info         INFO
-//!     keys         SCAN, KEYS, FLUSHALL
+//!     keys         DBSIZE, RANDOMKEY, FLUSHALL
+//!     scan         SCAN, KEYS
 //!     cluster      the slot map for cluster clients
 //! ```
 
@@ -62,6 +63,7 @@ mod pipeline;
 mod pop;
 mod port;
 mod reply;
+mod scan;
 mod session;
 mod split;
 mod stats;

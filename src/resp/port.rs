@@ -1,10 +1,8 @@
 //! State shared by a port's connections.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use steadfast_raft::command::call::{Call, Output};
 use steadfast_raft::data::Operation;
 use steadfast_raft::node::Node;
@@ -19,9 +17,6 @@ use super::stats::Stats;
 use super::wait_queues::WaitQueues;
 use super::{CONNECTIONS_MAX, PortSettings, reply};
 use crate::access::Gate;
-
-/// Cursors of `SCAN` that a node remembers; the oldest go first.
-const CURSORS_MAX: usize = 10_000;
 
 /// A port for Redis clients.
 #[derive(Debug)]
@@ -38,16 +33,7 @@ pub(super) struct Port {
     pub(super) lines: WaitQueues,
     pub(super) capacity: Arc<Capacity>,
     pub(super) began: Instant,
-    cursors: Mutex<Cursors>,
     stats: Mutex<Stats>,
-}
-
-/// Where each `SCAN` resumes. Clients treat a cursor as a 64-bit number, which cannot hold a key, so the node maps
-/// cursors to keys.
-#[derive(Debug, Default)]
-pub(super) struct Cursors {
-    last: u64,
-    keys: BTreeMap<u64, Bytes>,
 }
 
 impl Port {
@@ -72,13 +58,8 @@ impl Port {
             lines: WaitQueues::default(),
             capacity: Arc::new(Capacity::new(memory)),
             began: Instant::now(),
-            cursors: Mutex::default(),
             stats: Mutex::default(),
         }
-    }
-
-    pub(super) fn cursors(&self) -> MutexGuard<'_, Cursors> {
-        self.cursors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn stats(&self) -> MutexGuard<'_, Stats> {
@@ -107,21 +88,5 @@ impl Port {
             return Output::Failed(format!("MOVED {} {host}:{port}", slot.number()));
         }
         reply::failure(error)
-    }
-}
-
-impl Cursors {
-    pub(super) fn remember(&mut self, key: Bytes) -> u64 {
-        self.last += 1;
-        self.keys.insert(self.last, key);
-        if CURSORS_MAX < self.keys.len() {
-            self.keys.pop_first();
-        }
-        self.last
-    }
-
-    /// Returns the key that a cursor stands for.
-    pub(super) fn meant(&self, cursor: u64) -> Option<Bytes> {
-        self.keys.get(&cursor).cloned()
     }
 }

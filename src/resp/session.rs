@@ -25,7 +25,7 @@ use super::reply::{Protocol, count, map, text};
 use super::split::{Split, split};
 use super::subscriptions::{Change, Subscriptions};
 use super::transaction::Transaction;
-use super::{about, acl, cluster, functions, info, keys, permissions, pop, subscriptions};
+use super::{about, acl, cluster, functions, info, keys, permissions, pop, scan, subscriptions};
 use crate::access::audit::Actor;
 use crate::access::{self, Login, LoginError};
 
@@ -445,8 +445,8 @@ impl Session {
             }
             ("FUNCTION", [what, rest @ ..]) => functions::answer(port, what, rest).await,
             ("SCRIPT", rest) => port.node.script(rest),
-            ("SCAN", [cursor, options @ ..]) => keys::scan(port, node, cursor, options).await,
-            ("KEYS", [pattern]) => keys::matching(node, pattern).await,
+            ("SCAN", [cursor, options @ ..]) => scan::scan(node, cursor, options).await,
+            ("KEYS", [pattern]) => scan::matching(node, pattern).await,
             ("FLUSHALL" | "FLUSHDB", options) if !is_flush_mode(options) => {
                 Err(about::SYNTAX_ERROR.into())
             }

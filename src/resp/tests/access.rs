@@ -105,7 +105,7 @@ fn scans_scripts_and_transactions_show_no_foreign_key() {
         assert_eq!(admin.ask("ACL SETUSER writer %R~z:* +@read").await, "+OK");
         let mut writer = Client::logged_in(&port, "writer").await;
         assert_eq!(writer.ask("KEYS *").await, "*4 $5 app:1 $5 app:2 $5 app:l $3 z:1");
-        assert_eq!(writer.ask("SCAN 0 COUNT 1").await, "*2 $1 1 *1 $5 app:1");
+        assert!(writer.ask("SCAN 0 COUNT 1").await.ends_with(" *1 $5 app:1"));
         for command in [
             "MGET app:1 a",
             "SORT app:l BY nosort GET other:*",

@@ -1,0 +1,116 @@
+//! Commands that iterate over keys: `SCAN`, `KEYS`, and those about the keys of a slot.
+
+use bytes::Bytes;
+use steadfast_raft::command::call::Output;
+use steadfast_raft::data::Failure;
+use steadfast_raft::data::args::{self, NOT_AN_INTEGER, integer};
+use steadfast_raft::data::pattern::{literal_prefix, matches};
+use steadfast_raft::limits;
+use steadfast_raft::node::Node;
+use steadfast_raft::node::api::{Listed, RequestError};
+use steadfast_raft::node::cursors::ScanError;
+use steadfast_raft::types::Slot;
+
+use super::about::SYNTAX_ERROR;
+use super::reply::{count, failure, text};
+
+/// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
+const KEYS_MAX: usize = 100_000;
+const KEYS_BYTES_MAX: usize = 16 << 20;
+
+/// Answers `SCAN`.
+pub(super) async fn scan(node: &Node, cursor: &[u8], options: &[Bytes]) -> Result<Output, Failure> {
+    let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
+    let (options, rest) = options.as_chunks();
+    for [option, value] in options {
+        match option.to_ascii_uppercase().as_slice() {
+            b"MATCH" => pattern = value,
+            b"COUNT" => {
+                let number = usize::try_from(integer(value).ok_or(NOT_AN_INTEGER)?);
+                count = number.ok().filter(|count| 0 < *count).ok_or(SYNTAX_ERROR)?;
+            }
+            b"TYPE" => kind = Some(value),
+            _ => return Err(SYNTAX_ERROR.into()),
+        }
+    }
+    if !rest.is_empty() {
+        return Err(SYNTAX_ERROR.into());
+    }
+    // The pattern's literal prefix bounds the search.
+    let (keys, next) = match node.scan(args::cursor(cursor)?, literal_prefix(pattern), count).await
+    {
+        Ok(page) => page,
+        Err(ScanError::Unread(error)) => return Ok(failure(&error)),
+        Err(error @ ScanError::BadCursor) => {
+            return Err(Failure(format!("ERR invalid cursor: {error}; begin with 0").into()));
+        }
+    };
+    let is_wanted = |it: &Listed| {
+        kind.is_none_or(|kind| kind.eq_ignore_ascii_case(it.kind.name().as_bytes()))
+            && matches(pattern, &it.key)
+    };
+    let keys = keys.into_iter().filter(is_wanted).map(|listed| Output::Bytes(listed.key));
+    Ok(Output::List(vec![text(&next.to_string()), Output::List(keys.collect())]))
+}
+
+/// Answers `KEYS`.
+pub(super) async fn matching(node: &Node, pattern: &[u8]) -> Result<Output, Failure> {
+    let (mut keys, mut bytes) = (Vec::new(), 0);
+    let walked = visit(node, literal_prefix(pattern), |key| {
+        if matches(pattern, key) {
+            bytes += key.len();
+            keys.push(Bytes::copy_from_slice(key));
+        }
+        keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
+    });
+    match walked.await {
+        Ok(true) => Ok(sorted(keys)),
+        Ok(false) => Err("ERR too many keys match; use SCAN".into()),
+        Err(error) => Ok(failure(&error)),
+    }
+}
+
+/// Answers `CLUSTER COUNTKEYSINSLOT`.
+pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> Output {
+    let mut found = 0_u64;
+    let walked = visit(node, b"", |key| {
+        found += u64::from(Slot::of_bytes(key) == slot);
+        true
+    });
+    walked.await.map_or_else(|error| failure(&error), |_| count(found))
+}
+
+/// Answers `CLUSTER GETKEYSINSLOT`.
+pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> Output {
+    let mut keys = Vec::new();
+    let walked = visit(node, b"", |key| {
+        if keys.len() < keys_max && Slot::of_bytes(key) == slot {
+            keys.push(Bytes::copy_from_slice(key));
+        }
+        keys.len() < keys_max
+    });
+    walked.await.map_or_else(|error| failure(&error), |_| sorted(keys))
+}
+
+/// Calls `see` with each key that has `prefix`, while it returns true. Returns whether it saw all.
+async fn visit(
+    node: &Node,
+    prefix: &[u8],
+    mut see: impl FnMut(&[u8]) -> bool,
+) -> Result<bool, RequestError> {
+    let mut walk = node.walk(prefix).await?;
+    while walk.position().is_some() {
+        if !walk.next(limits::PAGE_KEYS_MAX).await?.iter().all(|listed| see(&listed.key)) {
+            return Ok(false);
+        }
+        // A page from a replica here may be read without a pause.
+        tokio::task::yield_now().await;
+    }
+    Ok(true)
+}
+
+fn sorted(mut keys: Vec<Bytes>) -> Output {
+    // A stable sort merges the shards' ascending runs.
+    keys.sort();
+    Output::List(keys.into_iter().map(Output::Bytes).collect())
+}
