@@ -107,7 +107,9 @@ fn keys(state: &State, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
         if let Some(stored) = stored {
             let line = line(key, stored, state.now());
             match stored.collection() {
-                Some(collection) => items::put_lines(&line, collection, |line| write(out, line))?,
+                Some(collection) => {
+                    items::lines(line, collection).try_for_each(|line| write(out, &line))?
+                }
                 None => write(out, &line)?,
             }
             count += 1;

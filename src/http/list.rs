@@ -239,7 +239,8 @@ impl Cursor {
         if bytes.get_u128() != cluster.0 {
             return Err(refuse("it is a cursor of another cluster"));
         }
-        if !(1..=limits::KEY_BYTES_MAX).contains(&bytes.len()) {
+        // An export that begins with a large collection has a cursor before any key.
+        if limits::KEY_BYTES_MAX < bytes.len() {
             return Err(malformed());
         }
         Ok(Self { cluster, last: bytes })

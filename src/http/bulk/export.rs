@@ -5,12 +5,8 @@
 //! starts, so early errors are ordinary problem responses. A later error aborts the connection
 //! without an end mark.
 //!
-//! A collection too large for a page is read in parts, each at a different moment.
-//!
-//! An item that stays in a hash or set throughout is exported exactly once. List indexes shift on
-//! pops, so a list that changed is exported again from the start; an import keeps the last copy.
+//! A collection too large for a page is read in parts: see [`super::large`].
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,17 +20,16 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, StreamExt};
 use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
-use steadfast_cli::api::command::Word;
 use steadfast_cli::api::header;
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::call::Output;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
-use steadfast_raft::node::api::{Consistency, Content, Facts, Kind, Listed, RequestError, Scan};
-use steadfast_raft::types::{ClusterId, Revision};
+use steadfast_raft::node::api::{Consistency, Content, Facts, Listed, RequestError, Scan};
+use steadfast_raft::types::ClusterId;
 use tokio::time::Instant;
 
+use super::large::{Interrupted, LargeCollection, NextStep};
 use crate::http::capacity::Capacity;
 use crate::http::list::{self, Cursor};
 use crate::http::query::{Name, Query};
@@ -108,11 +103,7 @@ pub(super) async fn export(
         open: None,
         ended: false,
     };
-    let keys = export.page().await;
-    let keys = keys.map_err(|cut| match cut {
-        Cut::Unread(error) => list::unlisted(&error, &node.status()),
-        Cut::Moving(_) => unreachable!("no collection is read with the first page"),
-    })?;
+    let keys = export.page().await.map_err(|error| list::unlisted(&error, &node.status()))?;
     let staleness_ms = export.staleness_ms;
     let mut first = export.manifest(at_ms);
     first.extend_from_slice(&keys);
@@ -121,7 +112,7 @@ pub(super) async fn export(
         if export.ended || export.draining.begun().now_or_never().is_some() {
             return None;
         }
-        let page = Box::pin(export.page()).await.map_err(|error| {
+        let page = Box::pin(export.next()).await.map_err(|error| {
             tracing::warn!(%error, keys = export.asked.keys, "an export was interrupted");
             export.ended = true;
             io::Error::other(error)
@@ -176,11 +167,16 @@ impl Export {
         line
     }
 
-    /// Returns the lines of the next page.
-    async fn page(&mut self) -> Result<Bytes, Cut> {
-        if let Some(large) = self.open.take() {
-            return Box::pin(self.part(large)).await;
+    /// Returns the next lines, which may be none.
+    async fn next(&mut self) -> Result<Bytes, Interrupted> {
+        match self.open.take() {
+            Some(large) => self.part(large).await,
+            None => Ok(self.page().await?),
         }
+    }
+
+    /// Returns the lines of the next page.
+    async fn page(&mut self) -> Result<Bytes, RequestError> {
         let capacity = Arc::clone(&self.capacity);
         let _turn = capacity.turn().await;
         let size = capacity.page();
@@ -202,24 +198,22 @@ impl Export {
         let mut out = Vec::new();
         // The remaining TTL is relative to now.
         let now_ms = self.node.wall_ms();
-        let mut upto = page.upto;
+        let (mut upto, mut last) = (page.upto, self.last());
         let mut keys = page.keys.into_iter().peekable();
         while let Some(listed) = keys.next() {
             let line = line(&listed, now_ms);
             match &listed.content {
                 Some(Content::Value(_)) => line.push_to(&mut out),
                 Some(Content::Collection(collection)) => {
-                    let Ok(()) = items::put_lines(&line, collection, |line| {
-                        line.push_to(&mut out);
-                        Ok::<_, Infallible>(())
-                    });
+                    items::lines(line, collection).for_each(|line| line.push_to(&mut out));
                 }
                 None => {
-                    self.open = Some(LargeCollection::new(&listed, line));
-                    return Ok(out.into());
+                    self.open = Some(LargeCollection::new(&listed, line, &self.seen));
+                    return Ok(self.close(Some(last), out));
                 }
             }
             self.asked.keys += 1;
+            last = listed.key.clone();
             if bytes_max <= out.len() && keys.peek().is_some() {
                 upto = Some(listed.key);
                 break;
@@ -229,7 +223,7 @@ impl Export {
     }
 
     /// Returns lines of a collection too large for a page.
-    async fn part(&mut self, mut large: LargeCollection) -> Result<Bytes, Cut> {
+    async fn part(&mut self, mut large: LargeCollection) -> Result<Bytes, Interrupted> {
         let (consistency, deadline) = (self.asked.consistency, Instant::now() + self.asked.timeout);
         let (line, then) = large.next(&self.node, consistency, deadline).await?;
         let mut out = Vec::new();
@@ -239,11 +233,21 @@ impl Export {
         }
         match then {
             NextStep::Continue => self.open = Some(large),
-            NextStep::Reread => self.asked.from = large.key,
+            // The cursor is repeated, so that the client does not take the wait for a failure.
+            NextStep::Wait => {
+                self.open = Some(large);
+                return Ok(self.close(Some(self.last()), out));
+            }
+            NextStep::Reread => {}
             // The keys after it have not been read yet.
-            NextStep::End => return Ok(self.close(Some(large.key), out)),
+            NextStep::End => return Ok(self.close(Some(large.into_key()), out)),
         }
         Ok(out.into())
+    }
+
+    /// Returns the key of the last cursor, or an empty one before the first.
+    fn last(&self) -> Bytes {
+        self.asked.from.slice(..self.asked.from.len().saturating_sub(1))
     }
 
     /// Ends the page after this key, or the whole export.
@@ -276,118 +280,6 @@ fn line(listed: &Listed, now_ms: u64) -> Line {
     let ttl_ms = listed.expires_in.map(|ttl| ttl.0);
     let expires_at_ms = ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
     Line { ttl_ms, expires_at_ms, ..line }
-}
-
-/// Maximum items per read; fewer if they are large.
-const ITEMS_AT_ONCE: &str = "4096";
-/// Maximum attempts to export a changing list.
-const LIST_ATTEMPTS_MAX: u32 = 5;
-
-/// A collection that is being read.
-#[derive(Debug)]
-struct LargeCollection {
-    key: Bytes,
-    kind: Kind,
-    revision: Revision,
-    /// Its first line, without the items.
-    first: Line,
-    /// The scan cursor; 0 at the start.
-    place: i64,
-    beginnings: u32,
-}
-
-/// What is to be done after a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NextStep {
-    /// There are more items.
-    Continue,
-    /// These were the last.
-    End,
-    /// The key was deleted or changed its type.
-    Reread,
-}
-
-/// Why an export ends early.
-#[derive(Debug, thiserror::Error)]
-enum Cut {
-    /// A read failed.
-    #[error(transparent)]
-    Unread(#[from] RequestError),
-    /// A list changes faster than it can be read.
-    #[error("the list {} changed while it was being read", .0.escape_ascii())]
-    Moving(Bytes),
-}
-
-impl LargeCollection {
-    /// Starts from the page's entry for the key.
-    fn new(listed: &Listed, line: Line) -> Self {
-        let first = Line { kind: Some(listed.kind.name().to_owned()), ..line };
-        let (key, kind, revision) = (listed.key.clone(), listed.kind, listed.revision);
-        Self { key, kind, revision, first, place: 0, beginnings: 1 }
-    }
-
-    /// Returns the next line, and what is to be done then.
-    async fn next(
-        &mut self,
-        node: &Node,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<(Option<Line>, NextStep), Cut> {
-        let words = vec![self.key.clone(), self.place.to_string().into(), ITEMS_AT_ONCE.into()];
-        let call = node.parse(b"ITEMS", words).expect("these words are its own");
-        let answer = node.run(&mut vec![call], consistency, deadline).await?;
-        let output = answer.outputs.into_iter().flatten().next();
-        let Some(Output::List(parts)) = output else { return Ok((None, NextStep::Reread)) };
-        let [
-            Output::Status(kind),
-            Output::Integer(revision),
-            Output::Integer(next),
-            Output::List(items),
-            ends @ ..,
-        ] = &parts[..]
-        else {
-            unreachable!("ITEMS answers with four parts at least")
-        };
-        if kind != self.kind.name() {
-            return Ok((None, NextStep::Reread));
-        }
-        let revision = Revision(revision.cast_unsigned());
-        if self.kind == Kind::List && revision != self.revision {
-            self.revision = revision;
-            if self.place != 0 {
-                (self.place, self.beginnings) = (0, self.beginnings + 1);
-                let is_last = LIST_ATTEMPTS_MAX < self.beginnings;
-                let moving = || Cut::Moving(self.key.clone());
-                return if is_last { Err(moving()) } else { Ok((None, NextStep::Continue)) };
-            }
-        }
-        let ends = ends.first().map(|ends| {
-            let Output::List(ends) = ends else { unreachable!("they are a list") };
-            ends.iter().map(number).collect()
-        });
-        let line = if self.place == 0 {
-            self.first.clone()
-        } else {
-            Line { kind: self.first.kind.clone(), more: true, ..Line::of_key(&self.key) }
-        };
-        let items = Some(items.iter().map(word).collect());
-        let line = Line { items, fields_expire_at_ms: ends, ..line };
-        self.place = *next;
-        Ok((Some(line), if *next == 0 { NextStep::End } else { NextStep::Continue }))
-    }
-}
-
-fn number(output: &Output) -> u64 {
-    let Output::Integer(number) = output else { unreachable!("each is a number") };
-    number.cast_unsigned()
-}
-
-fn word(output: &Output) -> Word {
-    if let Output::Number(text) = output {
-        return Word::Text(text.clone());
-    }
-    let Output::Bytes(bytes) = output else { unreachable!("items are bytes, and scores numbers") };
-    Word::of(bytes)
 }
 
 #[cfg(test)]

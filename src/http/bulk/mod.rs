@@ -24,6 +24,7 @@ use super::{App, problem};
 
 mod export;
 mod import;
+mod large;
 
 const IMPORT_LINES: HeaderName = HeaderName::from_static(header::IMPORT_LINES);
 
