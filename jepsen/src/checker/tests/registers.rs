@@ -207,8 +207,6 @@ fn a_linearizable_object_is_never_called_invalid() {
         without_unseen(&mut ops);
         assert_eq!(witness(&ops), Ok(()), "{plan:?} {ops:#?}");
         assert!(!matches!(zones(&ops), Zones::Illegal(_)), "{plan:?} {ops:#?}");
-        let poor = Budget { memory_bytes: 1 << 10, ..AMPLE };
-        assert!(matches!(search(&ops, poor), Search::GaveUp(_)));
         let brief = Budget { time: Duration::from_millis(200), ..AMPLE };
         assert_ne!(search(&ops, brief), Search::Illegal, "{plan:?} {ops:#?}");
         for op in &mut ops {
@@ -550,6 +548,8 @@ fn a_search_without_time_or_memory_gives_up() {
         ops.push(op(i, 1_000 + i as u64, 0, Step::Cas(Some(i as u64), 100 + i as u64)));
     }
     ops.push(op(80, 2_000, 2_001, Step::Read(Some(7_777))));
+    let poor = Budget { memory_bytes: 1 << 10, ..AMPLE };
+    assert!(matches!(search(&ops, poor), Search::GaveUp(_)));
     let brief = Budget { time: Duration::from_millis(50), ..AMPLE };
     assert!(matches!(search(&ops, brief), Search::GaveUp(_)));
 }
