@@ -3,9 +3,19 @@
 //!
 //! A leader's snapshot holds only committed state, so publishing it is safe whatever happens to the
 //! leader; the vote only decides whether it is installed now.
+//!
+//! # A log that reaches the snapshot
+//!
+//! A snapshot is installed only if the log lacks its last entry. Otherwise it counts as a heartbeat that commits that
+//! entry, and openraft 0.10.0-alpha.37 never sees it, which would go wrong in two ways:
+//!
+//! - If the entry is committed here, it replies at once, though the log may not be synced that far. After a crash the
+//!   leader would find acknowledged entries missing, and have the replica stopped as damaged.
+//! - If not, it installs the snapshot and moves its cursor of submitted entries back. Applying then stalls until the
+//!   next write, and may overtake the installation.
 
 use bytes::Bytes;
-use openraft::raft::SnapshotResponse;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
 use openraft::storage::Snapshot;
 
 use super::Shard;
@@ -14,10 +24,11 @@ use super::rpc::messages::{
     SnapshotBegin, SnapshotChunk, SnapshotFinish, decode_request, encode_answer,
 };
 use super::rpc::snapshot_meta;
-use super::types::{RaftVote, raft_vote};
+use super::types::{RaftVote, Types, log_id};
 use crate::runtime;
 use crate::snapshot::{Manifest, SnapshotWriter, Tally};
 use crate::transport::frame::{Kind, Reason, Refused};
+use crate::types::LogPosition;
 
 /// The incoming transfer, if any. A new one replaces a stalled one.
 #[derive(Debug, Default)]
@@ -94,17 +105,14 @@ impl Shard {
         Ok(())
     }
 
-    async fn finish(
-        &self,
-        finish: SnapshotFinish,
-    ) -> Result<SnapshotResponse<super::types::Types>, Refused> {
+    async fn finish(&self, finish: SnapshotFinish) -> Result<SnapshotResponse<Types>, Refused> {
         let mut slot = self.inner.receiving.transfer.lock().await;
         current(&mut slot, finish.transfer)?;
         let Some(transfer) = slot.take() else { return Err(unknown()) };
         let Transfer { vote, manifest, tally, writer, .. } = transfer;
+        let position = manifest.position;
         let Some(writer) = writer else {
-            let vote = self.log().state().vote.unwrap_or_default();
-            return Ok(SnapshotResponse { vote: raft_vote(vote) });
+            return self.commit_to(vote, position).await?.ok_or_else(unknown);
         };
         if tally.manifest(manifest.group, manifest.position, manifest.membership.clone())
             != manifest
@@ -116,8 +124,30 @@ impl Shard {
         let meta = snapshot_meta(&manifest)?;
         let data =
             self.snapshots().finish(writer, manifest).await.map_err(|error| refused(&error))?;
+        if let Some(response) = self.commit_to(vote, position).await? {
+            return Ok(response);
+        }
         let installed = self.raft().install_full_snapshot(vote, Snapshot { meta, snapshot: data });
-        installed.await.map_err(|fatal| Refused::new(Reason::Halted, fatal.to_string()))
+        installed.await.map_err(|fatal| halted(&fatal))?;
+        // A late append may have reached the position just before, and committed it: then nothing was installed.
+        self.commit_to(vote, position).await?.ok_or_else(unknown)
+    }
+
+    /// Gives openraft the heartbeat of this leader that commits `position`. Returns the reply for the leader, once
+    /// the vote and the log are synced; `None` if the log lacks that entry.
+    async fn commit_to(
+        &self,
+        vote: RaftVote,
+        position: LogPosition,
+    ) -> Result<Option<SnapshotResponse<Types>>, Refused> {
+        let last = Some(log_id(position));
+        let entries = Vec::new();
+        let beat = AppendEntriesRequest { vote, prev_log_id: last, entries, leader_commit: last };
+        Ok(match self.raft().append_entries(beat).await.map_err(|error| halted(&error))? {
+            AppendEntriesResponse::Success => Some(SnapshotResponse { vote }),
+            AppendEntriesResponse::HigherVote(vote) => Some(SnapshotResponse { vote }),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => None,
+        })
     }
 }
 
@@ -127,6 +157,10 @@ fn current(slot: &mut Option<Transfer>, id: u64) -> Result<&mut Transfer, Refuse
 
 fn unknown() -> Refused {
     Refused::new(Reason::NotNow, "that transfer is not in progress; start again")
+}
+
+fn halted(error: &impl std::error::Error) -> Refused {
+    Refused::new(Reason::Halted, error.to_string())
 }
 
 fn refused(error: &impl std::error::Error) -> Refused {
