@@ -7,4 +7,5 @@ mod eviction;
 mod namespaces;
 mod operations;
 mod properties;
+mod released;
 mod scripts;

@@ -19,8 +19,20 @@ const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 /// Candidates for non-key arguments: one of them will be valid.
 const WORDS: [&str; 9] = ["1", "0", "2", "-1", "1.5", "[a", "+", "b", "*"];
 
+/// Commands that give the key `_` each type; the first leave it missing.
+pub(super) const FILLS: [&[&str]; 8] = [
+        &[],
+        &["SET _ 1 EX 100"],
+        &["HSET _ 0 0 1 1 2 2 b b"],
+        &["RPUSH _ 0 1 2 b"],
+        &["SADD _ 0 1 2 b"],
+        &["ZADD _ 0 0 1 1 2 2 3 b"],
+        &["XADD _ 1-1 b b", "XGROUP CREATE _ 1 0", "XREADGROUP GROUP 1 1 STREAMS _ >"],
+        &["BF.ADD _ b"],
+    ];
+
 /// Makes calls that a client could make, several of each operation whose name begins like this.
-fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
+pub(super) fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
     let mut calls = Vec::new();
     let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.name.starts_with(name));
     for (number, operation) in operations {
@@ -92,7 +104,7 @@ fn entry(random: &mut StdRng, stamp: u64, calls: &[Call]) -> Entry {
     Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }
 
-fn rebuilt(state: &State) -> State {
+pub(super) fn rebuilt(state: &State) -> State {
     let mut loader = Loader::default();
     state.chunks().for_each(|chunk| loader.feed(&chunk).expect("the stream is whole"));
     loader.finish().expect("the stream is whole")
@@ -122,17 +134,7 @@ fn no_operation_overflows_on_extreme_numbers() {
         "1e308",
         "inf",
     ];
-    let states = [
-        &[][..],
-        &["SET _ 1 EX 100"],
-        &["HSET _ 0 0 1 1 2 2 b b"],
-        &["RPUSH _ 0 1 2 b"],
-        &["SADD _ 0 1 2 b"],
-        &["ZADD _ 0 0 1 1 2 2 3 b"],
-        &["XADD _ 1-1 b b", "XGROUP CREATE _ 1 0", "XREADGROUP GROUP 1 1 STREAMS _ >"],
-        &["BF.ADD _ b"],
-    ]
-    .map(filled_by);
+    let states = FILLS.map(filled_by);
     let mut accepted = 0;
     for call in calls(&mut StdRng::seed_from_u64(crate::seed()), "") {
         let fits = |state: &&State| !run(state, &call).1.starts_with("WRONGTYPE");
@@ -149,23 +151,28 @@ fn no_operation_overflows_on_extreme_numbers() {
 }
 
 /// Returns a state in which these commands ran for each key, in the place of `_`.
-fn filled_by(commands: &[&'static str]) -> State {
+pub(super) fn filled_by(commands: &[&'static str]) -> State {
     let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
     let mut state = State::default();
     state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
     for (key, command) in KEYS.iter().flat_map(|key| commands.iter().map(move |it| (key, it))) {
-        let (name, words) = command.split_once(' ').expect("it has arguments");
-        let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
-        let words = words.split(' ').map(|word| if word == "_" { key } else { word }.into());
-        let (after, error) = run(&state, &Call { operation, words: words.collect() });
+        let (after, error) = run(&state, &fill(command, key));
         assert_eq!(error, "", "{command}");
         state = after;
     }
     state
 }
 
+/// Returns the call of a command, with `key` in the place of `_`.
+pub(super) fn fill(command: &str, key: &str) -> Call {
+    let mut words = command.split(' ').map(|word| if word == "_" { key } else { word });
+    let name = words.next().expect("it has a name");
+    let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
+    Call { operation, words: words.map(|word| word.to_owned().into()).collect() }
+}
+
 /// Returns the state after a call, and the call's error or else an empty text.
-fn run(state: &State, call: &Call) -> (State, String) {
+pub(super) fn run(state: &State, call: &Call) -> (State, String) {
     let (mut state, calls) = (state.clone(), vec![call.clone()]);
     let batch = Batch { output_bytes_max: 1 << 10, visits_max: 100, calls, ..Batch::default() };
     let (stamp, commands) = (LogTime(1_800_000_000_000), vec![Command::Run(Box::new(batch))]);
