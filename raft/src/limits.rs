@@ -34,8 +34,10 @@ pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 pub const TRANSACTION_ITEMS_MAX: usize = 1_000;
 /// Largest transaction: alone it fills an entry.
 pub const TRANSACTION_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 10);
-/// Most keys that one entry deletes for their prefix.
+/// Most keys that one entry deletes for their prefix, while a node still runs 0.2.
 pub const DELETED_PER_ENTRY_MAX: usize = 256;
+/// Most keys of a shard whose deletion by prefix has an event for each. With more, watchers see a gap.
+pub const DELETED_WITH_EVENTS_MAX: usize = SCAN_VISITS_MAX;
 /// Most calls executed atomically in one batch.
 pub const BATCH_CALLS_MAX: usize = 1_024;
 /// Most writes of a script. They are in its entry, one by one.
@@ -57,7 +59,7 @@ pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 pub const CALL_WORDS_MAX: usize = 1 << 14;
 /// Most bytes of a call's reply. It is written into each entry: replicas of different versions must agree on it.
 pub const ANSWER_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
-/// Most collection items that a call visits: the shard does nothing else meanwhile. It is written into each entry,
+/// Most collection items that a call visits: the shard writes nothing else meanwhile. It is written into each entry,
 /// too.
 pub const VISITS_MAX: usize = 1 << 20;
 /// Most items that a read's calls visit while blocking others: a millisecond or two. A call that needs more by itself
@@ -65,6 +67,9 @@ pub const VISITS_MAX: usize = 1 << 20;
 pub const QUICK_VISITS_MAX: usize = 1 << 13;
 /// Most bytes of replies that they build from collections there: a fraction of a millisecond.
 pub const QUICK_BYTES_MAX: usize = 1 << 18;
+/// Most [steps](crate::data::cost) of writes while blocking others: 20 ms or so. An entry that may take more is applied
+/// to a copy of the state, on a thread of its own.
+pub const QUICK_STEPS_MAX: u64 = 1 << 14;
 /// Most such long reads of a node at the same time.
 pub const LONG_READS_MAX: usize = 2;
 /// Most keys in one page of a list.
@@ -86,9 +91,9 @@ pub const IMPORT_LINE_BYTES_MAX: usize = 8 << 20;
 /// Most bytes of values that one transaction reads. It is written into each: replicas of different versions must agree
 /// on it.
 pub const TRANSACTION_FOUND_BYTES_MAX: u32 = 2 << 20;
-/// Most expired keys that one entry removes, so that no entry stalls the log. It is written into
-/// each entry: replicas of different versions must agree on it.
-pub const EXPIRED_PER_ENTRY_MAX: u32 = 256;
+/// Expired keys that one entry may remove, besides as many as the entry before it may have given a deadline. The sum is
+/// written into each entry: replicas of different versions must agree on it.
+pub const EXPIRED_PER_ENTRY: u32 = 4_096;
 /// Most keys that one entry evicts: as many of the smallest keys as the largest entry displaces. It is written into
 /// each entry, too.
 pub const EVICTED_PER_ENTRY_MAX: u32 = 1 << 14;
@@ -98,6 +103,8 @@ pub const READS_PER_ENTRY_MAX: usize = 4_096;
 pub const READS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Interval between checks of a node's memory usage.
 pub const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest such interval while it evicts, for each of its replicas.
+pub const SPACE_POLL_INTERVAL_EACH: Duration = Duration::from_millis(4);
 /// Most namespaces of a cluster. Entries name one by a byte.
 pub const NAMESPACES_MAX: usize = 64;
 /// Longest name of a namespace.
@@ -397,7 +404,7 @@ const _: () = assert!(2 * EXCHANGE_INTERVAL.as_millis() < PEER_SILENCE_MAX.as_mi
 const _: () = assert!(2 * (BATCH_BYTES_MAX as u64) <= SEGMENT_BYTES_MIN);
 const _: () = assert!(TRANSFERS_MAX <= MOVES_KEPT_PER_SHARD);
 const _: () = assert!(2 * EXCHANGE_INTERVAL.as_millis() < LEADER_STABLE_MIN.as_millis());
-const _: () = assert!(0 < EXPIRED_PER_ENTRY_MAX);
+const _: () = assert!(0 < EXPIRED_PER_ENTRY);
 const _: () =
     assert!(BATCH_CALLS_MAX <= SCRIPT_WRITES_MAX && SCRIPT_WRITES_MAX <= u16::MAX as usize);
 const _: () = assert!(CHUNK_BYTES < 128 << 10);

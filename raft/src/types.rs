@@ -167,8 +167,10 @@ impl Release {
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     /// The first that supports the operations of [`crate::data`] in logs, and pub/sub channels.
     pub const V0_2: Self = Self { major: 0, minor: 2 };
-    /// The first whose entries name their release.
+    /// The first whose batches name their release, and whose transactions are undone by a limit.
     pub const V0_3: Self = Self { major: 0, minor: 3 };
+    /// That of this build.
+    pub const LATEST: Self = Self::V0_3;
 
     /// Parses it from a version like `0.2.1`.
     pub fn of(version: &str) -> Option<Self> {

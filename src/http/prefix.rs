@@ -96,15 +96,12 @@ fn failure(app: &App, error: &PrefixError) -> Box<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::future::join;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::access::edit::Edit;
-    use crate::access::tests::edit;
     use crate::http::fixture::{Connection, with_connection};
 
-    /// More keys than two steps delete.
+    /// More keys than two steps of 0.2 delete.
     const MANY: usize = 2 * limits::DELETED_PER_ENTRY_MAX + 1;
 
     async fn post(connection: &Connection, user: &str, query: &str, body: &str) -> Value {
@@ -146,14 +143,11 @@ mod tests {
     }
 
     #[test]
-    fn delete_prefix_resumes_when_time_is_short() {
+    fn delete_prefix_completes_when_time_is_short() {
         with_connection(1, async |connection| {
             fill(connection, &[]).await;
-            let step = limits::DELETED_PER_ENTRY_MAX;
-            for (deleted, complete) in [(step, false), (step, false), (1, true)] {
-                let answer = post(connection, "writer", "?timeout=400ms", r#"{"prefix": "app:"}"#);
-                assert_eq!(answer.await, json!({ "deleted": deleted, "complete": complete }));
-            }
+            let answer = post(connection, "writer", "?timeout=400ms", r#"{"prefix": "app:"}"#);
+            assert_eq!(answer.await, json!({ "deleted": MANY, "complete": true }));
         });
     }
 
@@ -185,20 +179,6 @@ mod tests {
             let refused = Box::pin(connection.app.answer(local, &connection.caller)).await;
             assert_eq!(refused.status(), 400);
             assert_eq!(keys(connection).await.len(), MANY + 1);
-        });
-    }
-
-    #[test]
-    fn delete_prefix_is_unknown_if_refused_after_a_step() {
-        with_connection(16, async |connection| {
-            fill(connection, &[]).await;
-            let App { node, gate, .. } = &connection.app;
-            let deleting = post(connection, "writer", "", r#"{"prefix": "app:"}"#);
-            // This needs a few log entries, and the deletion at least one for each shard in turn.
-            let revoking = edit(gate, node, &Edit::DeleteUser("writer"));
-            let (problem, revoked) = join(deleting, revoking).await;
-            revoked.unwrap();
-            assert_eq!([&problem["code"], &problem["outcome"]], ["outcome-unknown", "unknown"]);
         });
     }
 }

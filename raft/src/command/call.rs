@@ -5,7 +5,9 @@
 //! ```text
 //!   call     operation u16 | words u16 | (length u32 | bytes) ...
 //!   batch    watched u16 | (key | revision u64) ... | output bytes max u32 | looks max u32 | seed u64
-//!            calls u16 | call ... | rights, if the highest bit of `watched` is set: never in the log
+//!            calls u16 | call ...
+//!            since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | option watched since u64
+//!            if bit 15 is set, never in the log: | rights
 //!   outputs  0 nothing was done | 1 | count u32 | output ...
 //!
 //!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
@@ -25,7 +27,7 @@ use crate::codec::{
     Decode, DecodeError, Encode, Format, LIST32, List, Optional, Sink, Source, layout,
 };
 use crate::limits;
-use crate::types::{Key, Revision};
+use crate::types::{Key, Release, Revision};
 
 /// A call of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,9 +38,16 @@ pub struct Call {
     pub words: Vec<Bytes>,
 }
 
-/// Several calls, executed in order without interleaving. All keys are in one slot.
+/// Several calls, executed in order without interleaving. All keys are in one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
+    /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
+    /// the rules of that release at least. Before 0.3 it is not encoded, and neither are the next two.
+    pub release: Release,
+    /// Whether a [limit](crate::data::limit) that one call exceeds undoes them all.
+    pub is_transaction: bool,
+    /// The shard's revision when the first key was watched. Without it, only the revisions in `watched` are compared.
+    pub watched_since: Option<Revision>,
     /// The revision that keys must still have; 0: there must be no such key. Otherwise nothing runs, and the reply is
     /// nil.
     pub watched: Vec<(Key, Revision)>,
@@ -137,6 +146,8 @@ const NAMED: u8 = 13;
 
 /// Set in the number of watched keys of a batch that ends with rights.
 const HAS_RIGHTS: usize = 1 << 15;
+/// Set there if it names its release.
+const HAS_RELEASE: usize = 1 << 14;
 
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
@@ -159,10 +170,14 @@ layout!(struct Published { is_sharded, channel, payload });
 
 impl Encode for Batch {
     fn put(&self, out: &mut impl Sink) {
-        let flag = if self.script_rights.is_some() { HAS_RIGHTS } else { 0 };
-        out.len16(self.watched.len() | flag);
+        let has_rights = if self.script_rights.is_some() { HAS_RIGHTS } else { 0 };
+        let has_release = if Release::V0_3 <= self.release { HAS_RELEASE } else { 0 };
+        out.len16(self.watched.len() | has_rights | has_release);
         self.watched.iter().for_each(|watched| watched.put(out));
         (self.output_bytes_max, self.visits_max, self.seed, &self.calls).put(out);
+        if has_release != 0 {
+            (self.release, self.is_transaction, self.watched_since).put(out);
+        }
         self.script_rights.iter().for_each(|rights| rights.put(out));
     }
 }
@@ -170,12 +185,19 @@ impl Encode for Batch {
 impl Decode for Batch {
     fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
         let count = usize::from(input.read::<u16>()?);
-        let watched = input.items(count & !HAS_RIGHTS)?;
+        let watched = input.items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
         let (output_bytes_max, visits_max, seed) = input.read()?;
         let calls = CALLS.get(input)?;
-        let script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
-        let script_time = ScriptTime::default();
-        Ok(Self { watched, output_bytes_max, visits_max, seed, calls, script_rights, script_time })
+        let mut batch =
+            Self { watched, output_bytes_max, visits_max, seed, calls, ..Self::default() };
+        if count & HAS_RELEASE != 0 {
+            (batch.release, batch.is_transaction, batch.watched_since) = input.read()?;
+            if batch.release < Release::V0_3 {
+                return Err(DecodeError::OutOfBounds { what: "release of a batch" });
+            }
+        }
+        batch.script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
+        Ok(batch)
     }
 }
 

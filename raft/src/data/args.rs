@@ -8,13 +8,14 @@ use bytes::Bytes;
 
 use super::number::{float, long_float};
 use super::{Failure, Operation};
-use crate::types::{Key, LogTime, Value};
+use crate::types::{Key, LogTime, Release, Value};
 
 /// A call's remaining arguments.
 #[derive(Debug)]
 pub struct Args<'a> {
     operation: &'static Operation,
     words: std::slice::Iter<'a, Bytes>,
+    release: Release,
 }
 
 /// How many words a command takes behind its name.
@@ -89,7 +90,17 @@ impl Moment {
 impl<'a> Args<'a> {
     /// Starts at the first argument of `operation`.
     pub fn new(operation: &'static Operation, words: &'a [Bytes]) -> Self {
-        Self { operation, words: words.iter() }
+        Self { operation, words: words.iter(), release: Release::FIRST }
+    }
+
+    /// Declares that `release` brought the option just read.
+    pub fn since(&mut self, release: Release) {
+        self.release = self.release.max(release);
+    }
+
+    /// Returns the release that has all options read so far.
+    pub(super) fn release(&self) -> Release {
+        self.release
     }
 
     /// Takes the next argument.

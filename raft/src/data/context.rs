@@ -7,12 +7,8 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use crate::command::call::{Batch, Output};
-use crate::data::Failure;
+use crate::data::{Failure, limit};
 use crate::limits;
-
-/// The error for a call that would exceed its item budget.
-pub(super) const TOO_MANY_VISITS: &str =
-    "ERR this command would look at too many items at once; nothing was changed";
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +125,7 @@ pub struct VisitBudget<'a> {
 impl VisitBudget<'_> {
     /// Charges `count` items.
     pub fn take(&mut self, count: usize) -> Result<(), Failure> {
-        self.left = self.left.checked_sub(count).ok_or(TOO_MANY_VISITS)?;
+        self.left = self.left.checked_sub(count).ok_or(limit::VISITS)?;
         if let Some(taken) = self.taken {
             taken.set(taken.get() + count);
         }
@@ -153,9 +149,9 @@ impl ReplyBudget {
 
     /// Charges `bytes`.
     pub fn claim(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
-        let too_large = || Failure(format!("ERR the answer would be too large; {instead}").into());
+        let too_large = || Failure(format!("{}; {instead}", limit::REPLY).into());
         self.left = self.left.checked_sub(bytes).ok_or_else(too_large)?;
-        self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(TOO_MANY_VISITS)?;
+        self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(limit::VISITS)?;
         Ok(())
     }
 

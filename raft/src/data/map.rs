@@ -112,6 +112,11 @@ impl Map {
         was_there
     }
 
+    /// Removes all entries for which `stays` is false, in one pass.
+    pub fn retain(&mut self, stays: impl Fn(Pair<'_>) -> bool) {
+        self.entries.retain(|entry| stays(Pair::of(entry)));
+    }
+
     /// Removes the entry at this index.
     pub fn take(&mut self, at: usize) {
         self.entries.remove(at..at + 1);

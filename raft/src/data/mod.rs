@@ -13,8 +13,9 @@
 //! # Invariants
 //!
 //! 1. An operation's position in the list is its permanent number: logs store it.
-//! 2. Once an operation is released, the meaning of its arguments never changes: replicas of two releases apply the
-//!    same entries. New options are new arguments; a new meaning is a new operation.
+//! 2. An entry has the same results in every later release: replicas of two releases apply the same entries. So each
+//!    operation is listed under the release that brought it, a later option says so with [`Args::since`], and a changed
+//!    limit or behaviour depends on [`Edit::release`].
 //! 3. An operation that fails has changed nothing.
 
 use std::borrow::Cow;
@@ -25,16 +26,18 @@ use bytes::Bytes;
 use crate::command::call::{Batch, Call, Output};
 use crate::command::{Command, Condition};
 use crate::limits;
-use crate::types::{Key, LogTime, Revision, Slot};
+use crate::types::{Key, LogTime, Release, Revision, Slot};
 
 pub mod access;
 pub mod args;
 pub mod bloom;
 pub mod collection;
 pub mod context;
+pub mod cost;
 pub mod hash;
 pub mod key;
 pub mod keyspace;
+pub mod limit;
 pub mod list;
 pub mod map;
 pub mod number;
@@ -65,16 +68,18 @@ use stored::Stored;
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 macro_rules! operations {
-    ($(&$folder:ident :: $file:ident $(:: $name:ident)*,)*) => {
+    ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
         /// All operations. The first has number 1.
-        pub const OPERATIONS: &[&Operation] = &[$(&$folder::$file$(::$name)*),*];
+        pub const OPERATIONS: &[&Operation] = &[$($(&$folder::$file$(::$name)*,)*)*];
         /// Where each is declared, which makes its group in roles.
-        const OPERATION_PATHS: &[[&str; 2]] = &[$([stringify!($folder), stringify!($file)]),*];
+        const OPERATION_PATHS: &[[&str; 2]] = &[$($([stringify!($folder), stringify!($file)],)*)*];
+        /// The release that brought each.
+        const OPERATION_RELEASES: &[Release] = &[$($((Release::$release, stringify!($file)).0,)*)*];
     };
 }
 
-// New ones come last.
-operations![
+// New ones come last, under the release that will bring them.
+operations![V0_2: [
     &key::delete::DELPREFIX,
     &key::expire::EXPIRE,
     &key::expire::PEXPIRE,
@@ -280,7 +285,8 @@ operations![
     &script::FCALL,
     &script::FCALL_RO,
     &string::delifeq::DELIFEQ,
-];
+], V0_3: [
+],];
 
 /// Longest name of an operation.
 const NAME_BYTES_MAX: usize = 32;
@@ -455,14 +461,14 @@ impl Keys {
     }
 }
 
-/// Validates a client's call, so that nothing is logged that would fail there.
-pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
+/// Validates a client's call, so that nothing is logged that would fail there, or that is not in `release`, which all
+/// nodes run.
+pub fn check(call: &Call, release: Release) -> Result<&'static Operation, Failure> {
     let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
     let (words, words_max) = (call.words.len(), limits::CALL_WORDS_MAX);
     if words_max < words {
-        let why = format!(
-            "ERR the command has {words} words; one has at most {words_max}, so send several"
-        );
+        let start = limit::COMMAND;
+        let why = format!("{start}{words} words; one has at most {words_max}, so send several");
         return Err(Failure(why.into()));
     }
     let mut args = Args::new(operation, &call.words);
@@ -476,6 +482,15 @@ pub fn check(call: &Call) -> Result<&'static Operation, Failure> {
     let fits = || operation.keys == Keys::SECOND || Arity::of(operation.words).allows(words);
     parsed.map_err(|why| if fits() { why } else { args.wrong_number() })?;
     args.end()?;
+    let needed = OPERATION_RELEASES[usize::from(call.operation) - 1].max(args.release());
+    // Requests wait for 0.2 by themselves, since a new cluster begins without it.
+    if release.max(Release::V0_2) < needed {
+        let why = format!(
+            "ERR this use of '{}' needs release {needed} on all nodes; finish the upgrade first",
+            args.name()
+        );
+        return Err(Failure(why.into()));
+    }
     Ok(operation)
 }
 
@@ -486,7 +501,8 @@ pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut context: Call
     let (mut visited, mut built) = (0, 0);
     for call in calls {
         let view = keyspace.view(now, context);
-        let output = read(call, &view);
+        let steps = usize::try_from(cost::string_steps(call)).unwrap_or(usize::MAX);
+        let output = view.visits().take(steps).map_or_else(Output::from, |()| read(call, &view));
         (bytes, visited) = (bytes + output.bytes(), visited + view.visited());
         let ran_out = ran_out_of_visits(&output);
         if (context.answer_bytes_max < bytes || ran_out) && !outputs.is_empty() {
@@ -506,7 +522,7 @@ pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut context: Call
 
 /// Whether a call failed because it exceeded its item budget.
 pub fn ran_out_of_visits(output: &Output) -> bool {
-    matches!(output, Output::Failed(why) if why == context::TOO_MANY_VISITS)
+    matches!(output, Output::Failed(why) if why == limit::VISITS)
 }
 
 /// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
@@ -523,18 +539,33 @@ fn read(call: &Call, view: &View<'_>) -> Output {
     run().unwrap_or_else(Output::from)
 }
 
-/// Runs several calls atomically, unless a watched key has changed.
+/// Runs several calls atomically, unless a watched key has changed. A transaction that was undone has one reply: see
+/// [`limit::aborted`].
 pub fn run(batch: &Batch, keyspace: &mut Keyspace, changes: &mut Changes) -> Option<Vec<Output>> {
-    if !batch.is_due(keyspace) {
+    if !batch.watched_keys_unchanged(keyspace) {
         return None;
     }
+    let mut start = batch.is_transaction.then(|| keyspace.savepoint(changes));
     let mut context = CallContext::by(batch);
-    let calls = batch.calls.iter().map(|call| {
+    let mut outputs = Vec::with_capacity(batch.calls.len());
+    for (position, call) in batch.calls.iter().enumerate() {
+        // A call that fails has changed nothing, so the last is never undone.
+        if let Some(start) = start.as_mut().filter(|_| position + 1 < batch.calls.len())
+            && call.writes()
+        {
+            call.keys().for_each(|key| start.undo.save(keyspace, key));
+        }
         let output = one(call, keyspace, changes, context);
+        if let Some(why) = limit::aborting(&output)
+            && let Some(start) = start.take()
+        {
+            keyspace.restore(start, changes);
+            return Some(vec![why.into()]);
+        }
         context = context.next(context.answer_bytes_max.saturating_sub(output.bytes()));
-        output
-    });
-    Some(calls.collect())
+        outputs.push(output);
+    }
+    Some(outputs)
 }
 
 /// Runs one of several calls.
@@ -576,10 +607,9 @@ fn write_if_answer_fits(call: &Call, mut edit: Edit<'_>, context: CallContext) -
 
 /// Returns a reply if it fits the budget. An error always fits.
 pub fn fit(output: Output, bytes_max: usize) -> Result<Output, Failure> {
-    let too_large = "ERR the answers are too large together; this command was not carried out";
     let fits =
         output.bytes() <= bytes_max || matches!(output, Output::Failed(_) | Output::Error(_));
-    if fits { Ok(output) } else { Err(too_large.into()) }
+    if fits { Ok(output) } else { Err(limit::REPLIES.into()) }
 }
 
 /// Runs a writing call from an entry.
@@ -618,9 +648,11 @@ impl Batch {
     }
 
     /// Whether all watched keys are unchanged.
-    pub fn is_due(&self, keyspace: &Keyspace) -> bool {
-        let revision = |key| keyspace.get(key).map_or(Revision(0), Stored::revision);
-        self.watched.iter().all(|(key, seen)| revision(key) == *seen)
+    pub fn watched_keys_unchanged(&self, keyspace: &Keyspace) -> bool {
+        self.watched.iter().all(|(key, seen)| {
+            keyspace.get(key).map_or(Revision(0), Stored::revision) == *seen
+                && self.watched_since.is_none_or(|since| !keyspace.has_changed_since(key, since))
+        })
     }
 }
 

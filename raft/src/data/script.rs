@@ -21,7 +21,7 @@ use super::args::{Args, NOT_AN_INTEGER, integer};
 use super::context::CallContext;
 use super::keyspace::undo::Undo;
 use super::keyspace::{Changes, Keyspace, View};
-use super::{Failure, Keys, Operation, Run, one, read};
+use super::{Failure, Keys, Operation, Run, limit, one, read};
 use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published, ScriptTime};
 use crate::limits;
@@ -233,11 +233,14 @@ impl Stage {
         let Some((number, operation)) = Operation::named(name) else {
             return self.other(name, &words);
         };
-        if operation.keys == Keys::NONE || matches!(operation.run, Run::Script(_)) {
+        if operation.keys == Keys::NONE {
+            return Err(limit::SCRIPT_COMMAND.into());
+        }
+        if matches!(operation.run, Run::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
         let call = Call { operation: number, words };
-        super::check(&call).map_err(|Failure(why)| {
+        super::check(&call, self.keyspace.release()).map_err(|Failure(why)| {
             let is_number = why.starts_with("ERR wrong number of arguments");
             let instead = "ERR Wrong number of args calling Redis command from script";
             if is_number { instead.into() } else { Failure(why) }
@@ -251,7 +254,8 @@ impl Stage {
             KeyScope::Everywhere => true,
         };
         if !call.keys().all(is_here) {
-            return Err("ERR Script attempted to access a key in another slot than those of its KEYS: give them a common {tag}, and pass one at least".into());
+            let advice = "give them a common {tag}, and pass one at least";
+            return Err(Failure(format!("{}: {advice}", limit::SCRIPT_SLOT).into()));
         }
         if let Run::Ahead(_) = operation.run {
             // The script may catch its error, and must then find none of it applied.
@@ -287,12 +291,12 @@ impl Stage {
         }
         let [channel, payload] = words.clone();
         if limits::CHANNEL_BYTES_MAX < channel.len() {
-            return Err("ERR the channel's name is too long".into());
+            return Err(limit::SCRIPT_CHANNEL.into());
         }
         let message = Published { is_sharded, channel, payload };
         self.bytes += message.bytes();
         if limits::TRANSACTION_BYTES_MAX < self.bytes {
-            return Err("ERR the script publishes and writes too much".into());
+            return Err(limit::SCRIPT_MESSAGES.into());
         }
         self.published.push(message);
         Ok(Output::Integer(0))
@@ -321,6 +325,7 @@ impl Stage {
             (b"PING", []) => Ok(Output::Status("PONG".into())),
             (b"PING" | b"ECHO", [word]) => Ok(Output::Bytes(word.clone())),
             (b"SELECT", [index]) if index == "0" => Ok(Output::Done),
+            (b"KEYS" | b"SCAN" | b"FLUSHALL" | b"FLUSHDB", _) => Err(limit::SCRIPT_COMMAND.into()),
             (name, _) if ELSEWHERE.contains(&name) => Err(NOT_ALLOWED.into()),
             _ => Err("ERR Unknown Redis command called from script".into()),
         }
@@ -340,7 +345,7 @@ impl Stage {
         {
             let (most, in_all) = (limits::SCRIPT_WRITES_MAX, limits::TRANSACTION_BYTES_MAX);
             let why =
-                format!("ERR a script writes {most} times at most, and {in_all} bytes in all");
+                format!("{} {most} times at most, and {in_all} bytes in all", limit::SCRIPT_WRITES);
             return Output::Failed(why);
         }
         if let Some(undo) = &mut self.undo {
@@ -412,17 +417,13 @@ const ELSEWHERE: &[&[u8]] = &[
     b"CONFIG",
     b"DISCARD",
     b"EXEC",
-    b"FLUSHALL",
-    b"FLUSHDB",
     b"FUNCTION",
     b"HELLO",
     b"INFO",
-    b"KEYS",
     b"MULTI",
     b"PSUBSCRIBE",
     b"QUIT",
     b"RESET",
-    b"SCAN",
     b"SCRIPT",
     b"SSUBSCRIBE",
     b"SUBSCRIBE",

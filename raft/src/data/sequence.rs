@@ -19,7 +19,7 @@
 //! 1. All leaves are equally deep. None but the root is empty; a root that is a branch has two children at
 //!    least.
 //! 2. A leaf has at most [`LEAF_BYTES`], or one entry. A branch has at most [`WIDTH`] children.
-//! 3. `len` of a child counts its entries.
+//! 3. `len` of a child counts its entries, and `bytes` their bytes.
 //! 4. Where entries ascend, `from` of a child is at or below all in it and above those of the children before
 //!    it. The first child takes whatever lies below the second, so its `from` means nothing.
 //! 5. A node that shrinks to a quarter of that is merged with a neighbour whenever the two fit into a half.
@@ -71,6 +71,7 @@ pub(super) enum Node {
 pub(super) struct Child {
     pub(super) from: Arc<[u8]>,
     pub(super) len: usize,
+    pub(super) bytes: u64,
     pub(super) node: Node,
 }
 
@@ -206,11 +207,9 @@ impl Sequence {
 
     /// `before`: the length of the entry that it replaces.
     fn put(&mut self, position: Position<'_>, before: Option<usize>, entry: &[u8]) {
-        let right = self.root.put(position, before.is_some(), entry);
+        let right = self.root.put(position, before, entry);
         if !right.is_empty() {
-            let moved = right.iter().map(|child| child.len).sum::<usize>();
-            let len = self.len + usize::from(before.is_none()) - moved;
-            let left = Child { from: Arc::default(), len, node: std::mem::take(&mut self.root) };
+            let left = Child::of(Arc::default(), std::mem::take(&mut self.root));
             self.root = Node::Branch(Arc::new(std::iter::once(left).chain(right).collect()));
         }
         self.len += usize::from(before.is_none());
@@ -229,20 +228,44 @@ impl Sequence {
             *self = Self { changed: true, ..Self::default() };
             return;
         }
-        self.bytes -= self.range(range.clone()).map(|item| item.len() as u64).sum::<u64>();
         self.len -= range.len();
-        self.root.cut(range);
+        self.bytes -= self.root.cut(range);
+        self.shorten();
+    }
+
+    /// Removes all entries for which `stays` is false, in one pass.
+    pub fn retain(&mut self, stays: impl Fn(Item<'_>) -> bool) {
+        self.root.retain(&stays);
+        let (len, bytes) = self.root.totals();
+        self.changed |= len != self.len;
+        (self.len, self.bytes) = (len, bytes);
+        self.shorten();
+    }
+
+    /// Restores invariant 1 at the root.
+    fn shorten(&mut self) {
         while let Node::Branch(children) = &self.root
-            && let [only] = &children[..]
+            && children.len() < 2
         {
-            self.root = only.node.clone();
+            self.root = children.first().map(|only| only.node.clone()).unwrap_or_default();
         }
     }
 }
 
 impl Node {
-    /// Inserts or replaces an entry. Returns the nodes split off to the right.
-    fn put(&mut self, position: Position<'_>, replaces: bool, entry: &[u8]) -> Vec<Child> {
+    /// Returns the number of its entries, and their bytes.
+    pub(super) fn totals(&self) -> (usize, u64) {
+        match self {
+            Self::Leaf(leaf) => (leaf.len(), (leaf.0.len() - START_BYTES * leaf.len()) as u64),
+            Self::Branch(children) => {
+                children.iter().fold((0, 0), |(len, bytes), it| (len + it.len, bytes + it.bytes))
+            }
+        }
+    }
+
+    /// Inserts an entry, or replaces one that was `before` bytes long. Returns the nodes split off to the right.
+    fn put(&mut self, position: Position<'_>, before: Option<usize>, entry: &[u8]) -> Vec<Child> {
+        let replaces = before.is_some();
         let children = match self {
             Self::Leaf(leaf) => {
                 let mut parts =
@@ -254,9 +277,14 @@ impl Node {
             Self::Branch(children) => Arc::make_mut(children),
         };
         let (at, position) = child_at(children, position);
-        let right = children[at].node.put(position, replaces, entry);
-        let moved = right.iter().map(|child| child.len).sum::<usize>();
-        children[at].len = children[at].len + usize::from(!replaces) - moved;
+        let child = &mut children[at];
+        let right = child.node.put(position, before, entry);
+        if right.is_empty() {
+            child.len += usize::from(!replaces);
+            child.bytes = child.bytes + entry.len() as u64 - before.unwrap_or(0) as u64;
+            return right;
+        }
+        (child.len, child.bytes) = child.node.totals();
         // Where entries come in order the lower part stays full.
         let middle = if at + 1 == children.len() { WIDTH } else { WIDTH / 2 };
         children.splice(at + 1..at + 1, right);
@@ -264,40 +292,64 @@ impl Node {
             return Vec::new();
         }
         let upper = children.split_off(middle);
-        let len = upper.iter().map(|child| child.len).sum();
-        vec![Child { from: Arc::clone(&upper[0].from), len, node: Self::Branch(Arc::new(upper)) }]
+        vec![Child::of(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))]
     }
 
-    /// Takes out some entries of several.
-    fn cut(&mut self, range: Range<usize>) {
+    /// Takes out some entries of several, and returns their bytes.
+    fn cut(&mut self, range: Range<usize>) -> u64 {
         let children = match self {
             Self::Leaf(leaf) => {
                 let (before, after) = (0..range.start, range.end..leaf.len());
+                let bytes = leaf.span(range).len() as u64;
                 *leaf = Leaf::pack(&[Piece::Some(leaf, before), Piece::Some(leaf, after)]);
-                return;
+                return bytes;
             }
             Self::Branch(children) => Arc::make_mut(children),
         };
         let (first, Position::To(mut from)) = child_at(children, Position::To(range.start)) else {
             unreachable!("a number leads to a number")
         };
-        let (mut at, mut left) = (first, range.len());
+        let (mut at, mut left, mut bytes) = (first, range.len(), 0);
         while 0 < left {
             let child = &mut children[at];
             let gone = from..child.len.min(from + left);
             left -= gone.len();
             from = 0;
             if gone.len() == child.len {
-                children.remove(at);
+                bytes += children.remove(at).bytes;
             } else {
                 child.len -= gone.len();
-                child.node.cut(gone);
+                let cut_bytes = child.node.cut(gone);
+                child.bytes -= cut_bytes;
+                bytes += cut_bytes;
                 at += 1;
             }
         }
         // What was cut lies at two ends.
         tidy(children, first + 1);
         tidy(children, first);
+        bytes
+    }
+
+    fn retain(&mut self, stays: &impl Fn(Item<'_>) -> bool) {
+        match self {
+            Self::Leaf(leaf) => {
+                let kept = (0..leaf.len()).map(|at| leaf.item(at)).filter(|item| stays(*item));
+                let kept: Vec<_> = kept.map(|item| Piece::One(item.bytes())).collect();
+                if kept.len() < leaf.len() {
+                    *leaf = Leaf::pack(&kept);
+                }
+            }
+            Self::Branch(children) => {
+                let children = Arc::make_mut(children);
+                children.retain_mut(|child| {
+                    child.node.retain(stays);
+                    (child.len, child.bytes) = child.node.totals();
+                    0 < child.len
+                });
+                (0..children.len()).rev().for_each(|at| tidy(children, at));
+            }
+        }
     }
 
     /// Whether two neighbours should be merged.
@@ -338,6 +390,11 @@ impl Node {
 }
 
 impl Child {
+    fn of(from: Arc<[u8]>, node: Node) -> Self {
+        let (len, bytes) = node.totals();
+        Self { from, len, bytes, node }
+    }
+
     /// Returns the child that follows `last`, and has its leaf be the last.
     fn after(last: &mut Leaf, leaf: Leaf, position: Position<'_>) -> Self {
         let from = match position {
@@ -349,9 +406,8 @@ impl Child {
                 first[..first.len().min(alike + 1)].into()
             }
         };
-        let len = leaf.len();
         *last = leaf.clone();
-        Self { from, len, node: Node::Leaf(leaf) }
+        Self::of(from, Node::Leaf(leaf))
     }
 }
 
@@ -392,6 +448,7 @@ fn tidy(children: &mut Vec<Child>, at: usize) {
     if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(fits) {
         let right = children.remove(left + 1);
         children[left].len += right.len;
+        children[left].bytes += right.bytes;
         children[left].node.append(right);
     }
 }

@@ -28,6 +28,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::RangeInclusive;
 use std::slice;
 use std::sync::Arc;
 
@@ -307,12 +308,33 @@ impl<O: Order> Tree<O> {
         self.get(place)?;
         let removed = Arc::make_mut(&mut self.root).remove::<O>(place);
         self.len -= 1;
-        while let Node::Branch(children) = &*self.root
-            && let [only] = &children[..]
-        {
-            self.root = Arc::clone(&only.node);
-        }
+        self.shorten();
         Some(removed)
+    }
+
+    /// Removes all from `from` up to, but without, `to`. It visits the nodes at the two ends, whatever lies between.
+    pub(super) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>) {
+        Arc::make_mut(&mut self.root).remove_range::<O>(from, to);
+        self.len = self.root.usage().keys;
+        self.shorten();
+    }
+
+    /// Removes all for which `stays` is false, in one pass.
+    pub(super) fn retain(&mut self, stays: &impl Fn(&Stored) -> bool) {
+        Arc::make_mut(&mut self.root).retain(stays);
+        self.len = self.root.usage().keys;
+        self.shorten();
+    }
+
+    /// Restores invariant 2 at the root.
+    fn shorten(&mut self) {
+        while let Node::Branch(children) = &*self.root {
+            match &children[..] {
+                [] => *self = Self::default(),
+                [only] => self.root = Arc::clone(&only.node),
+                [_, _, ..] => return,
+            }
+        }
     }
 }
 
@@ -374,6 +396,33 @@ impl Node {
                 children[at].usage = children[at].usage - Usage::of(&removed);
                 tidy(children, at);
                 removed
+            }
+        }
+    }
+
+    fn remove_range<O: Order>(&mut self, from: &[u8], to: Option<&[u8]>) {
+        match self {
+            Self::Leaf(leaf) => {
+                let end = to.map_or(leaf.items.len(), |to| leaf.count_below::<O>(to));
+                let removed = leaf.count_below::<O>(from)..end;
+                leaf.retain(|at, _| !removed.contains(&at));
+            }
+            Self::Branch(children) => {
+                let first = child_at(children, from);
+                let last = to.map_or(children.len() - 1, |to| child_at(children, to));
+                children.drain(last.min(first + 1)..last);
+                let ends = first..=last.min(first + 1);
+                shrink_children(children, ends, |node| node.remove_range::<O>(from, to));
+            }
+        }
+    }
+
+    fn retain(&mut self, stays: &impl Fn(&Stored) -> bool) {
+        match self {
+            Self::Leaf(leaf) => leaf.retain(|_, item| stays(item)),
+            Self::Branch(children) => {
+                let all = 0..=children.len() - 1;
+                shrink_children(children, all, |node| node.retain(stays));
             }
         }
     }
@@ -440,6 +489,18 @@ impl Leaf {
         let removed = self.items.remove(at);
         trim(&mut self.items);
         removed
+    }
+
+    /// Keeps the items for whose index and content `stays` is true.
+    fn retain(&mut self, stays: impl Fn(usize, &Stored) -> bool) {
+        let (mut at, mut kept) = (0, 0);
+        self.items.retain(|item| {
+            let stays = stays(at, item);
+            self.hashes[kept] = self.hashes[at];
+            (at, kept) = (at + 1, kept + usize::from(stays));
+            stays
+        });
+        trim(&mut self.items);
     }
 
     fn append(&mut self, right: Self) {
@@ -509,6 +570,24 @@ fn grow<T>(members: &mut Vec<T>) {
 fn trim<T>(members: &mut Vec<T>) {
     if members.len() + 2 * ROOM <= members.capacity() {
         members.shrink_to(members.len() + ROOM);
+    }
+}
+
+/// Removes members from some children, and tidies up.
+fn shrink_children(
+    children: &mut Vec<Child>,
+    some: RangeInclusive<usize>,
+    shrink: impl Fn(&mut Node),
+) {
+    for child in &mut children[some.clone()] {
+        shrink(Arc::make_mut(&mut child.node));
+        child.usage = child.node.usage();
+    }
+    children.retain(|child| 0 < child.node.len());
+    for at in some.rev() {
+        if at < children.len() {
+            tidy(children, at);
+        }
     }
 }
 

@@ -14,6 +14,8 @@ pub struct Usage {
     pub keys: usize,
     /// Their accounted bytes.
     pub bytes: u64,
+    /// How many of them are collections, whatever the scope.
+    pub collections: usize,
     expiring_keys: usize,
     expiring_bytes: u64,
 }
@@ -21,7 +23,8 @@ pub struct Usage {
 impl Usage {
     /// Returns that of one key.
     pub fn of(stored: &Stored) -> Self {
-        Self::of_size(counted_bytes(stored), stored.deadline().is_some())
+        let collections = stored.collection().is_some().into();
+        Self { collections, ..Self::of_size(counted_bytes(stored), stored.deadline().is_some()) }
     }
 
     /// Returns that of one key of so many bytes.
@@ -29,6 +32,7 @@ impl Usage {
         Self {
             keys: 1,
             bytes,
+            collections: 0,
             expiring_keys: expires.into(),
             expiring_bytes: if expires { bytes } else { 0 },
         }
@@ -60,6 +64,7 @@ impl Add for Usage {
         Self {
             keys: self.keys + other.keys,
             bytes: self.bytes + other.bytes,
+            collections: self.collections + other.collections,
             expiring_keys: self.expiring_keys + other.expiring_keys,
             expiring_bytes: self.expiring_bytes + other.expiring_bytes,
         }
@@ -73,6 +78,7 @@ impl Sub for Usage {
         Self {
             keys: self.keys - other.keys,
             bytes: self.bytes - other.bytes,
+            collections: self.collections - other.collections,
             expiring_keys: self.expiring_keys - other.expiring_keys,
             expiring_bytes: self.expiring_bytes - other.expiring_bytes,
         }

@@ -145,7 +145,7 @@ mod tests {
         let (operation, _) =
             Operation::named(&words.next().expect("a name")).expect("it is listed");
         let call = Call { operation, words: words.collect() };
-        crate::data::check(&call).expect("it is right");
+        crate::data::check(&call, crate::types::Release::LATEST).expect("it is right");
         call
     }
 

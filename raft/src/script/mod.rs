@@ -16,6 +16,7 @@
 //!
 //! 1. No state carries over between scripts.
 //! 2. A script ends within [`limits::SCRIPT_TIME_MAX`], or soon after, whatever it catches.
+//! 3. A script that exceeds any [`limit`] fails, whatever it catches.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -36,9 +37,9 @@ use rustix::time::{ClockId, clock_gettime};
 use sha1::{Digest, Sha1};
 
 use crate::command::call::Output;
-use crate::data::Failure;
 use crate::data::context::SeededRng;
 use crate::data::script::{NO_SCRIPT, SLOW, Script, Stage};
+use crate::data::{Failure, limit};
 use crate::limits;
 
 mod bits;
@@ -89,9 +90,8 @@ pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, S
 
 /// Returns the error of a script that used up its full time.
 pub fn timed_out() -> Failure {
-    let limit = limits::SCRIPT_TIME_MAX.as_millis();
-    let why =
-        format!("ERR the script ran for more than {limit} ms and was ended; nothing was changed");
+    let time_ms = limits::SCRIPT_TIME_MAX.as_millis();
+    let why = format!("{} {time_ms} ms and was ended; nothing was changed", limit::SCRIPT_TIME);
     Failure(why.into())
 }
 
@@ -114,6 +114,8 @@ struct Running {
     stage: RefCell<Stage>,
     budget: Cell<Budget>,
     is_over: Cell<bool>,
+    /// The error of the first other limit that it exceeded.
+    exceeded: RefCell<Option<String>>,
     /// Whether replies use RESP3 types.
     is_resp3: Cell<bool>,
     rng: Cell<SeededRng>,
@@ -127,8 +129,27 @@ impl Running {
             if stage.is_brief() { limits::SCRIPT_BRIEF_TIME_MAX } else { limits::SCRIPT_TIME_MAX };
         self.stage.replace(stage);
         self.is_over.set(false);
+        self.exceeded.take();
         self.is_resp3.set(false);
         self.budget.set(Budget::new(time));
+    }
+
+    /// Notes that the script must fail with this error.
+    fn exceed(&self, why: &str) {
+        self.exceeded.borrow_mut().get_or_insert_with(|| why.to_owned());
+    }
+
+    /// Whether the script must not catch the error `why`.
+    fn is_fatal(&self, why: &Value) -> bool {
+        let is_memory = match why {
+            Value::String(text) => *text == NO_MEMORY,
+            Value::Error(error) => text_of(error) == NO_MEMORY,
+            _ => false,
+        };
+        if is_memory {
+            self.exceed(limit::SCRIPT_MEMORY);
+        }
+        self.is_over.get() || self.exceeded.borrow().is_some()
     }
 
     /// Aborts the script if its time is up, or if `bytes` allocated outside Lua exceed the limit.
@@ -212,6 +233,7 @@ impl Interpreter {
             stage: RefCell::default(),
             budget: Cell::new(Budget::new(Duration::ZERO)),
             is_over: Cell::new(false),
+            exceeded: RefCell::default(),
             is_resp3: Cell::new(false),
             rng: Cell::new(SeededRng::new(0)),
         });
@@ -248,7 +270,12 @@ impl Interpreter {
             stage.only_read();
         }
         self.running.begin(stage);
-        let result = self.enter(script);
+        let result = match (self.enter(script), self.running.exceeded.take()) {
+            // As it was raised, the error also says where.
+            (Err(raised), Some(why)) if raised.0.starts_with(&why) => Err(raised),
+            (_, Some(why)) => Err(Failure(why.into())),
+            (result, None) => result,
+        };
         (result, self.running.stage.take())
     }
 
@@ -282,6 +309,9 @@ impl Interpreter {
             }
             Err(error) => {
                 let why = text_of(&error);
+                if why == NO_MEMORY {
+                    return Err(limit::SCRIPT_MEMORY.into());
+                }
                 let why = format!(
                     "ERR Error running script {}: {why}; nothing was changed",
                     sha1(script.text)
@@ -364,7 +394,7 @@ fn native(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     native.set("text", lua.create_function(|lua, why: Value| caught(lua, why))?)?;
     native.set("failed", lua.create_function(|lua, why: Value| failed(lua, &why))?)?;
     let watch = Rc::clone(running);
-    native.set("is_over", lua.create_function(move |_, ()| Ok(watch.is_over.get()))?)?;
+    native.set("is_fatal", lua.create_function(move |_, why: Value| Ok(watch.is_fatal(&why)))?)?;
     let load = |lua: &Lua, (text, name): (mlua::LuaString, mlua::LuaString)| {
         let (text, name) = (text.as_bytes().to_vec(), name.to_string_lossy());
         let chunk = lua.load(text).set_name(name).set_mode(ChunkMode::Text);
@@ -391,8 +421,10 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
         let running = Rc::clone(running);
         let call = move |lua: &Lua, words: MultiValue| {
             running.check_limits(0)?;
-            match command(&running, &words) {
-                Output::Failed(why) if raises => Err(Error::external(Refused(why))),
+            let output = command(&running, &words);
+            let is_fatal = limit::exceeded(&output).map(|why| running.exceed(why)).is_some();
+            match output {
+                Output::Failed(why) if raises || is_fatal => Err(Error::external(Refused(why))),
                 output => value::to_lua(lua, &output, running.is_resp3.get()),
             }
         };

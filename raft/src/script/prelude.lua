@@ -6,21 +6,21 @@ local base_error, base_pcall, base_xpcall, base_next = error, pcall, xpcall, nex
 local getmetatable, setmetatable, setfenv, type = getmetatable, setmetatable, setfenv, type
 local base_resume, base_wrap, base_create = coroutine.resume, coroutine.wrap, coroutine.create
 local base_rep, sub, concat = string.rep, string.sub, table.concat
-local text, is_over, load_text = native.text, native.is_over, native.load
+local text, is_fatal, load_text = native.text, native.is_fatal, native.load
 
--- Time is up for good: no script catches that.
+-- No script catches the error of a limit.
 local function caught(ok, why, ...)
     if ok then
         return true, why, ...
     end
-    if is_over() then
+    if is_fatal(why) then
         base_error(why, 0)
     end
     return false, text(why)
 end
 
 local function resumed(ok, why, ...)
-    if not ok and is_over() then
+    if not ok and is_fatal(why) then
         base_error(why, 0)
     end
     return ok, why, ...
@@ -135,7 +135,10 @@ function world.pcall(f, ...)
 end
 
 function world.xpcall(f, handler)
-    return unpacked(resumed(base_xpcall(function() return packing(f) end, function(why) return handler(text(why)) end)))
+    local function handle(why)
+        return is_fatal(why) and why or handler(text(why))
+    end
+    return unpacked(resumed(base_xpcall(function() return packing(f) end, handle)))
 end
 
 function world.collectgarbage(what)

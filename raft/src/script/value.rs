@@ -5,6 +5,7 @@ use mlua::{Lua, LuaString, Table, Value};
 
 use super::Running;
 use crate::command::call::{DEPTH_MAX, Output};
+use crate::data::limit;
 use crate::data::number::shown;
 use crate::limits;
 
@@ -94,14 +95,14 @@ impl Answer<'_> {
 
     fn take(&mut self, bytes: usize) -> Result<(), String> {
         let left = self.bytes_left.checked_sub(bytes);
-        self.bytes_left = left.ok_or("ERR the answer of the script is too large")?;
+        self.bytes_left = left.ok_or_else(|| format!("{}is too large", limit::SCRIPT_REPLY))?;
         Ok(())
     }
 
     fn of_table(&mut self, table: &Table, depth: u8) -> Result<Output, String> {
         let failed = |error: mlua::Error| format!("ERR {error}");
-        let too_deep = "ERR the answer of the script has too many tables in tables";
-        let depth = depth.checked_sub(1).ok_or(too_deep)?;
+        let too_deep = || format!("{}has too many tables in tables", limit::SCRIPT_REPLY);
+        let depth = depth.checked_sub(1).ok_or_else(too_deep)?;
         self.running.check_limits(0).map_err(failed)?;
         self.take(Output::List(Vec::new()).bytes())?;
         let field = |name: &str| table.raw_get::<Value>(name).map_err(failed);

@@ -7,7 +7,8 @@ use openraft::entry::EntryPayload;
 
 use super::types::{EncodedEntry, RaftLogId, Types, position};
 use crate::codec::DecodeError;
-use crate::command::codec;
+use crate::command::{Command, Entry, codec};
+use crate::state::release::Unsupported;
 use crate::state::{Applied, State};
 use crate::types::{LogPosition, LogTime};
 
@@ -25,53 +26,93 @@ pub struct Content {
     pub membership: Membership,
 }
 
+/// A committed entry, decoded.
+#[derive(Debug)]
+pub(super) struct Committed {
+    id: RaftLogId,
+    change: Change,
+}
+
+#[derive(Debug)]
+enum Change {
+    None,
+    Membership(Membership),
+    State(Entry),
+}
+
 /// An entry that is corrupt or unknown to this release.
 #[derive(Debug, thiserror::Error)]
-#[error("entry {position} cannot be read: {error}")]
-pub struct Unreadable {
-    position: LogPosition,
-    error: DecodeError,
+pub(super) enum Unreadable {
+    #[error("entry {0} cannot be read: {1}")]
+    Malformed(LogPosition, DecodeError),
+    #[error("entry {0} cannot be applied: {1}")]
+    Unsupported(LogPosition, Unsupported),
 }
 
 impl From<Unreadable> for io::Error {
     fn from(unreadable: Unreadable) -> Self {
-        let kind = match unreadable.error {
-            DecodeError::UnknownVersion { .. } | DecodeError::UnknownTag { .. } => {
-                io::ErrorKind::Unsupported
-            }
-            DecodeError::Truncated
-            | DecodeError::Trailing { .. }
-            | DecodeError::TooLarge { .. }
-            | DecodeError::OutOfBounds { .. }
-            | DecodeError::Invalid(_) => io::ErrorKind::InvalidData,
+        let kind = match unreadable {
+            Unreadable::Unsupported(..)
+            | Unreadable::Malformed(
+                _,
+                DecodeError::UnknownVersion { .. } | DecodeError::UnknownTag { .. },
+            ) => io::ErrorKind::Unsupported,
+            Unreadable::Malformed(..) => io::ErrorKind::InvalidData,
         };
         Self::new(kind, unreadable)
     }
 }
 
+impl Committed {
+    /// `stamp`: a mutant's override of the entry's timestamp.
+    pub(super) fn decode(
+        id: RaftLogId,
+        payload: Payload,
+        stamp: Option<LogTime>,
+    ) -> Result<Self, Unreadable> {
+        let change = match payload {
+            EntryPayload::Blank => Change::None,
+            EntryPayload::Membership(membership) => {
+                Change::Membership(StoredMembership::new(Some(id), membership))
+            }
+            EntryPayload::Normal(EncodedEntry(bytes)) => {
+                let entry = codec::decode(&bytes)
+                    .map_err(|error| Unreadable::Malformed(position(&id), error))?;
+                let supported = entry.commands.iter().try_for_each(Command::check_supported);
+                supported.map_err(|error| Unreadable::Unsupported(position(&id), error))?;
+                Change::State(Entry { stamp: stamp.unwrap_or(entry.stamp), ..entry })
+            }
+        };
+        Ok(Self { id, change })
+    }
+
+    pub(super) fn position(&self) -> LogPosition {
+        position(&self.id)
+    }
+
+    /// Returns what it asks of the state, if anything.
+    pub(super) fn entry(&self) -> Option<&Entry> {
+        if let Change::State(entry) = &self.change { Some(entry) } else { None }
+    }
+}
+
 impl Content {
-    /// Applies an entry. `stamp`: a mutant's override of the entry's timestamp.
+    /// Decodes and applies an entry, as a start does.
     pub(super) fn apply(
         &mut self,
         id: &RaftLogId,
         payload: &Payload,
         stamp: Option<LogTime>,
     ) -> Result<Applied, Unreadable> {
-        let applied = match payload {
-            EntryPayload::Blank => Applied::default(),
-            EntryPayload::Membership(membership) => {
-                self.membership = StoredMembership::new(Some(*id), membership.clone());
-                Applied::default()
-            }
-            EntryPayload::Normal(EncodedEntry(bytes)) => {
-                let mut entry = codec::decode(bytes)
-                    .map_err(|error| Unreadable { position: position(id), error })?;
-                entry.stamp = stamp.unwrap_or(entry.stamp);
-                self.state.apply(&entry)
-            }
-        };
-        self.position = Some(position(id));
-        Ok(applied)
+        Ok(self.apply_decoded(&Committed::decode(*id, payload.clone(), stamp)?))
+    }
+
+    pub(super) fn apply_decoded(&mut self, committed: &Committed) -> Applied {
+        if let Change::Membership(membership) = &committed.change {
+            self.membership.clone_from(membership);
+        }
+        self.position = Some(committed.position());
+        committed.entry().map(|entry| self.state.apply(entry)).unwrap_or_default()
     }
 }
 

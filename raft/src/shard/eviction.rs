@@ -7,9 +7,10 @@
 //! ```
 //!
 //! The leader records in each entry the shard's byte budget after that entry; the state machine picks the keys to
-//! evict, identically on all replicas. On a full node, a shard's writes displace its own data. Every second, a node
-//! that is at least half full also tells the leaders of its replicas how much they may grow, and reclaims a little when
-//! nearly full. So shards with more writes get more memory, and a node with less memory than the others is not overrun.
+//! evict, identically on all replicas. A node that is at least half full tells the leaders of its replicas how much they
+//! may grow. Its *cold* replicas, whose keys have been unused for longest, give memory back, and their writes displace
+//! their own data. The others are *warm*: they may grow a little past the limit meanwhile. So room is made where the
+//! cold keys are, and a node with less memory than the others is not overrun.
 //! Only the state's own bytes count: memory retained by the allocator causes no eviction.
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 use super::Shard;
+use super::capacity::Holding;
 use super::machine::Replica;
 use crate::command::eviction::{Eviction, NAMESPACE_READ_BYTES, Policy};
 use crate::data::keyspace::uses;
@@ -28,6 +30,8 @@ use crate::types::NodeId;
 
 /// For how many reporting intervals a node's growth limit is valid.
 const ASKED_STANDS: u32 = 3;
+/// A replica's idle time is that which 1/N of its keys exceed.
+const COLD_PART: usize = 8;
 
 /// A leader's view of memory budgets and recent reads.
 #[derive(Debug)]
@@ -36,6 +40,8 @@ pub struct Evicting {
     reports: Mutex<Reports>,
     /// Whether a node recently limited growth: reads then matter even if this node has room.
     is_asked: AtomicBool,
+    /// Whether other replicas on this node have colder keys.
+    is_warm: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -53,7 +59,7 @@ struct Reports {
 impl Evicting {
     /// Creates a replica's state.
     pub fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, reports: Mutex::default(), is_asked: AtomicBool::new(false) }
+        Self { replica, reports: Mutex::default(), is_asked: false.into(), is_warm: false.into() }
     }
 
     /// Returns the replica.
@@ -71,8 +77,8 @@ impl Evicting {
         reports.asked.retain(|_, (_, at)| now - *at < ASKED_STANDS * limits::SPACE_POLL_INTERVAL);
         self.is_asked.store(!reports.asked.is_empty(), Ordering::Relaxed);
         let asked = reports.asked.values().map(|(bytes_max, _)| *bytes_max).min();
-        let allowed =
-            in_force.map(|(_, bytes_max)| self.replica.capacity.allowed(bytes_max, bytes));
+        let is_warm = self.is_warm.load(Ordering::Relaxed);
+        let allowed = in_force.map(|(_, max)| self.replica.capacity.allowed(max, bytes, is_warm));
         let (policy, bytes_max) = match allowed.into_iter().chain(asked).min() {
             Some(bytes_max) => (self.replica.capacity.policy(), bytes_max),
             None => (Policy::NoEviction, u64::MAX),
@@ -137,7 +143,29 @@ impl Evicting {
 }
 
 impl Shard {
-    /// Records a node's limit on how much the shard may grow in the next second, or how much it must shrink.
+    /// Returns what the replica holds that `policy` may evict, and how cold that is.
+    pub fn holding(&self, policy: Policy) -> Holding {
+        let now = self.time().current();
+        let content = self.content();
+        let (state, recency) = (&content.state, self.inner.replica.recency());
+        let now = now.unwrap_or_default().max(state.now());
+        let sample = state.sample_evictable(policy).into_iter();
+        let mut idle: Vec<_> =
+            sample.map(|it| recency.idle_ms(uses::hash(it.key()), now)).collect();
+        idle.sort_unstable_by(|a, b| b.cmp(a));
+        Holding {
+            bytes: state.bytes(),
+            evictable_bytes: state.evictable_bytes(policy).min(state.bytes()),
+            idle_ms: idle.get(idle.len() / COLD_PART).copied(),
+        }
+    }
+
+    /// Notes whether other replicas on this node have colder keys.
+    pub fn set_warm(&self, is_warm: bool) {
+        self.inner.evicting.is_warm.store(is_warm, Ordering::Relaxed);
+    }
+
+    /// Records a node's limit on how much the shard may grow from now, or how much it must shrink.
     pub fn limit_growth(&self, node: NodeId, growth: i64) {
         let evicting = &self.inner.evicting;
         let bytes_max = self.state_bytes().saturating_add_signed(growth);

@@ -18,9 +18,10 @@ use crate::command::{Command, Condition};
 use crate::data;
 use crate::data::collection::Held;
 use crate::data::context::CallContext;
+use crate::limits;
 use crate::mutant::Mutant;
 use crate::runtime;
-use crate::state::{State, Stored};
+use crate::state::{Growth, State, Stored};
 use crate::types::{Epoch, Key, LogTime, Revision, Slot, TtlMs};
 use crate::wal::Room;
 
@@ -150,6 +151,43 @@ impl Shard {
     pub fn count_found(&self, lookup: &Lookup) {
         let (answers, misses) = lookup.found_and_missed();
         self.inner.counts.found(answers, misses);
+    }
+
+    /// Counts the reads among logged calls as any others: as hits or misses, and as uses of their keys.
+    pub fn count_logged_reads(&self, calls: &[Call], outputs: &[Output]) {
+        if calls.len() != outputs.len() {
+            return;
+        }
+        let reads =
+            calls.iter().zip(outputs).filter(|(call, _)| !call.writes() && call.slot().is_some());
+        let outcome =
+            |output: &Output| if *output == Output::Nil { Output::Nil } else { Output::Done };
+        let (calls, outputs): (Vec<_>, _) =
+            reads.map(|(call, output)| (call.clone(), outcome(output))).unzip();
+        if calls.is_empty() {
+            return;
+        }
+        let query = Query::Run(calls);
+        let lookup = lookup(&self.content().state, Found::Outputs(outputs));
+        self.count_found(&lookup);
+        self.count_by_namespace(&query, &lookup);
+        self.inner.evicting.found(|| lookup.keys_found(&query));
+    }
+
+    /// Returns what a command would add if it were applied now. It is tried on a copy, off the runtime if it is slow.
+    pub async fn growth(&self, command: &Command) -> Growth {
+        let state = self.content().state.clone();
+        if state.command_steps(command) <= limits::QUICK_STEPS_MAX {
+            return state.growth(command);
+        }
+        let (permit, command) =
+            (Arc::clone(&self.inner.long_reads).acquire_owned().await, command.clone());
+        let trial = self.inner.replica.thread().run(move || {
+            // Held here because the work continues if the client disconnects.
+            let _permit = permit;
+            Ok::<_, io::Error>(state.growth(&command))
+        });
+        trial.await.expect("a panic in a trial is one of its request")
     }
 
     /// Waits until the outcome of every command proposed here is known.

@@ -1,41 +1,40 @@
-//! The adapter over [`State`](crate::state::State) that openraft drives. It decodes, locks and replies; every decision
-//! is in `State`.
+//! The adapter over [`State`](crate::state::State) that openraft drives. Every decision is in `State`; [`super::apply`]
+//! schedules the work.
 //!
 //! Readers take the lock for one lookup, apply for one batch; nobody awaits under it. A snapshot
 //! is built from an O(1) copy, so it stalls neither.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{
+    Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+};
 use std::{fmt, io};
 
-use futures_util::{Stream, StreamExt};
+use futures_util::Stream;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::capacity::Capacity;
 use super::compaction::SnapshotQueue;
-use super::content::{Content, Membership};
+use super::content::{Committed, Content, Membership};
 use super::counts;
 use super::history::{Cursor, History};
+use super::recency::Recency;
 use super::snapshot_data::SnapshotData;
 use super::snapshots::ShardSnapshots;
 use super::time::ShardTime;
-use super::types::{RaftLogId, Replies, Types, log_id};
+use super::types::{RaftLogId, Types, log_id};
 use super::waits::KeyWaits;
-use crate::mutant::Mutant;
+use crate::command::eviction::Policy;
+use crate::data::keyspace::{Changes, uses};
 use crate::runtime::watch;
 use crate::snapshot::Thread;
-use crate::state::Applied;
 use crate::types::{GroupId, LogPosition, LogTime, Revision};
 
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
 type RaftSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
-
-/// Most entries applied under one lock. Kept small, because space for this many is allocated each time.
-const APPLY_ENTRIES_MAX: usize = 32;
 
 /// One node's copy of one shard, shared by apply and readers.
 pub struct Replica {
@@ -46,6 +45,7 @@ pub struct Replica {
     bytes: AtomicU64,
     /// The node's total memory usage.
     pub(super) capacity: Capacity,
+    recency: Mutex<Recency>,
     evicted: AtomicU64,
     expired: AtomicU64,
     applied: watch::Sender<Progress>,
@@ -58,7 +58,7 @@ pub struct Replica {
     pub waits: KeyWaits,
     /// Its recent events.
     pub history: Arc<History>,
-    /// Seconds for which each batch held the state's lock.
+    /// Seconds that applying each batch took.
     pub(super) apply_seconds: Histogram,
 }
 
@@ -94,6 +94,7 @@ impl Replica {
             content: RwLock::new(content),
             bytes: AtomicU64::new(bytes),
             capacity,
+            recency: Mutex::default(),
             evicted: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             halted: OnceLock::new(),
@@ -146,16 +147,48 @@ impl Replica {
     }
 
     /// Notes why the replica must not go on. The first reason stays.
-    fn halt(&self, why: String) -> io::Error {
+    pub(super) fn halt(&self, why: String) -> io::Error {
         tracing::error!(group = %self.group, why, "replica halted");
         io::Error::other(self.halted.get_or_init(|| why).clone())
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Content> {
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Content> {
         self.content.write().expect("a panic while applying ends the replica")
     }
 
-    fn publish(&self, progress: Progress) {
+    pub(super) fn recency(&self) -> MutexGuard<'_, Recency> {
+        self.recency.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tells waiters, watchers and counters what an entry has changed, once readers can see `content`.
+    pub(super) fn announce(&self, committed: &Committed, content: &Content, changes: Changes) {
+        if changes.is_incomplete {
+            self.waits.wake_all();
+            self.history.reset(content.position);
+        } else {
+            self.waits.wake(&changes.keys);
+            self.history.record(committed.position().index, &changes.events);
+        }
+        let state = &content.state;
+        let eviction = committed.entry().and_then(|entry| entry.eviction.as_ref());
+        if let Some(eviction) = eviction.filter(|it| it.policy != Policy::NoEviction) {
+            // Evicted keys come last.
+            let written = changes.keys.len() - usize::try_from(changes.evicted).unwrap_or(0);
+            let written = changes.keys[..written].iter().map(|key| uses::hash(key.as_bytes()));
+            let keys = usize::try_from(state.keys()).unwrap_or(usize::MAX);
+            self.recency().note(eviction.reads.iter().copied().chain(written), state.now(), keys);
+        }
+        let has_grown = self.bytes() < state.bytes();
+        self.count_bytes(state.bytes());
+        self.capacity.note_entry(has_grown, 0 < changes.evicted);
+        self.evicted.fetch_add(changes.evicted, Ordering::Relaxed);
+        self.expired.fetch_add(changes.expired, Ordering::Relaxed);
+        if !changes.gone.is_empty() {
+            self.thread.discard(changes.gone);
+        }
+    }
+
+    pub(super) fn publish(&self, progress: Progress) {
         self.applied.send_replace(progress);
         if progress.next_deadline.is_some() {
             self.has_deadline.notify_one();
@@ -183,7 +216,7 @@ impl Drop for Replica {
 }
 
 impl Progress {
-    fn of(content: &Content) -> Self {
+    pub(super) fn of(content: &Content) -> Self {
         Self {
             position: content.position,
             applied: content.state.applied(),
@@ -206,46 +239,6 @@ pub struct Machine {
     pub turns: SnapshotQueue,
 }
 
-impl Machine {
-    /// Applies entries under one lock, so that no reader sees half of a batch, then replies.
-    fn apply_batch(&self, batch: Vec<io::Result<EntryResponder<Types>>>) -> io::Result<()> {
-        let mut answers = Vec::with_capacity(batch.len());
-        let wall = || LogTime(self.time.clock().wall_ms());
-        let stamp = Mutant::WallClockInApply.is_on().then(wall);
-        let (mut content, began) = (self.replica.write(), Instant::now());
-        for item in batch {
-            let (entry, responder) = item?;
-            if Mutant::SnapshotMissesLast.is_on() {
-                self.snapshots.remember_before(content.state.clone());
-            }
-            let applied = content.apply(&entry.log_id, &entry.payload, stamp);
-            let Applied { replies, changes } =
-                applied.map_err(|error| self.replica.halt(error.to_string()))?;
-            self.replica.waits.wake(&changes.keys);
-            self.replica.history.record(entry.log_id.index, &changes.events);
-            self.replica.evicted.fetch_add(changes.evicted, Ordering::Relaxed);
-            self.replica.expired.fetch_add(changes.expired, Ordering::Relaxed);
-            if !changes.gone.is_empty() {
-                self.replica.thread.discard(changes.gone);
-            }
-            if let Some(responder) = responder {
-                answers.push((responder, Replies(replies)));
-            }
-        }
-        let progress = Progress::of(&content);
-        self.replica.count_bytes(content.state.bytes());
-        // Unlock first: waiters lock the content while they hold the progress value.
-        drop(content);
-        self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
-        self.time.observe_applied(progress.now);
-        self.replica.publish(progress);
-        for (responder, replies) in answers {
-            responder.send(replies);
-        }
-        Ok(())
-    }
-}
-
 impl RaftStateMachine<Types> for Machine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
@@ -259,11 +252,7 @@ impl RaftStateMachine<Types> for Machine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(APPLY_ENTRIES_MAX);
-        while let Some(batch) = batches.next().await {
-            self.apply_batch(batch)?;
-        }
-        Ok(())
+        self.apply_all(entries).await
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

@@ -31,6 +31,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::time::Instant;
 
+mod apply;
 pub mod campaign;
 pub mod capacity;
 pub mod compaction;
@@ -54,6 +55,7 @@ pub mod propose;
 pub mod read;
 pub mod read_index;
 pub mod receive;
+mod recency;
 pub mod rpc;
 pub mod scan;
 pub mod scripts;

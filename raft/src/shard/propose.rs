@@ -164,6 +164,8 @@ pub struct ProposeLoop {
     evicting: Arc<Evicting>,
     /// A command that did not fit into the last entry.
     left_over: Option<Proposal>,
+    /// How many deadlines the last entry may have set.
+    last_deadlines: u32,
 }
 
 /// Returns the two ends of a queue into `raft`.
@@ -183,8 +185,19 @@ pub fn queue(
         pacer: pacer.clone(),
     };
     let (left_over, replica) = (None, Arc::clone(evicting.replica()));
-    let proposing =
-        ProposeLoop { raft, replica, time, queue, held, tick, counts, pacer, evicting, left_over };
+    let proposing = ProposeLoop {
+        raft,
+        replica,
+        time,
+        queue,
+        held,
+        tick,
+        counts,
+        pacer,
+        evicting,
+        left_over,
+        last_deadlines: 0,
+    };
     (proposer, proposing)
 }
 
@@ -285,10 +298,11 @@ impl ProposeLoop {
     }
 
     /// Proposes commands and awaits their outcome. Returns those that did not fit beside scripts' writes.
-    async fn propose(&self, stamp: LogTime, batch: Vec<Proposal>) -> Vec<Proposal> {
+    async fn propose(&mut self, stamp: LogTime, batch: Vec<Proposal>) -> Vec<Proposal> {
         let both = batch.into_iter().map(|Proposal { command, waiting }| (command, waiting));
         let (commands, mut waiting): (Vec<_>, Vec<_>) = both.unzip();
-        let expired_max = limits::EXPIRED_PER_ENTRY_MAX;
+        // So expiry keeps up with any rate of writes.
+        let expired_max = limits::EXPIRED_PER_ENTRY + self.last_deadlines;
         let entry = Entry { stamp, expired_max, eviction: None, commands };
         // A deposed leader must not inject a time of its own.
         let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
@@ -308,7 +322,7 @@ impl ProposeLoop {
 
     /// Hands one entry to openraft, as this leader if there is one, and waits until its outcome is known.
     async fn append(
-        &self,
+        &mut self,
         mut entry: Entry,
         waiting: Vec<Waiting>,
         script_replies: Vec<Option<ScriptReply>>,
@@ -318,6 +332,7 @@ impl ProposeLoop {
         let commands_bytes = entry.commands.iter().map(codec::command_bytes).sum::<usize>();
         let left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
         entry.eviction = self.evicting.next(left_bytes);
+        self.last_deadlines = entry.commands.iter().map(deadlines_max).sum();
         let bytes = waiting.iter().map(|it| it.bytes).sum();
         if let Some(first) = waiting.first() {
             self.counts.queued(first.since.elapsed());
@@ -407,6 +422,17 @@ impl Drop for ProposeLoop {
         }
         self.pacer.dequeued(dequeued);
     }
+}
+
+/// Returns how many keys or fields a command may give a deadline.
+fn deadlines_max(command: &Command) -> u32 {
+    let count = match command {
+        Command::Run(batch) => batch.calls.iter().map(|call| call.words.len()).sum(),
+        Command::Transact(transaction) => transaction.items(),
+        Command::Put { .. } | Command::Increment { .. } => 1,
+        Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) => 0,
+    };
+    u32::try_from(count).expect("an entry is bounded")
 }
 
 /// Sends each command its own reply, or all of them the same error.

@@ -20,14 +20,12 @@ use super::propose::ProposeLoop;
 use super::types::{self, LeaderId};
 use crate::command::call::{Batch, Output, ScriptTime};
 use crate::command::{Command, Entry};
+use crate::data::limit::SCRIPTS_TIME as BUSY;
 use crate::data::script::{SLOW, Script, Stage};
 use crate::limits;
 use crate::script;
 use crate::state::effects::{Effects, ScriptReply};
 
-/// The error for scripts that had to yield to others, with Redis's error code.
-const BUSY: &str =
-    "BUSY scripts before this one took too long; it was not run, and can be sent again";
 /// The error for scripts that would grow the data on a full node.
 const FULL: &str =
     "OOM command not allowed: the memory of the leader is full; the script has changed nothing";
@@ -49,7 +47,7 @@ impl ProposeLoop {
         timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok()?;
         let mut state = self.replica.read().state.clone();
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
-        let evictable_bytes = state.evictable_bytes(capacity.policy());
+        let evictable_bytes = capacity.evictable_bytes(&state);
         let run = move || {
             let mut budget = script::Budget::started(limits::SCRIPTS_TIME_MAX);
             let mut run = |script: &Script<'_>, stage: Stage| {
@@ -84,7 +82,8 @@ impl Shard {
         let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
         let turn = turn.await.ok()?;
         let mut state = self.content().state.clone();
-        let commands = vec![Command::Run(batch.clone())];
+        // As a transaction it would have one reply, which does not say which script failed.
+        let commands = vec![Command::Run(Batch { is_transaction: false, ..*batch.clone() }.into())];
         let entry = Entry { stamp: state.now(), expired_max: 0, eviction: None, commands };
         let trial = self.inner.replica.thread().run(move || {
             // Held here, because the work goes on if its client disconnects.

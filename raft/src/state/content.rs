@@ -1,9 +1,10 @@
 //! The state as a stream of bytes: what snapshots hold, and what replicas are compared by.
 //!
 //! ```text
-//!   header    version u8 = 3 to 7 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
+//!   header    version u8 = 3 to 8 | now u64 | applied u64 | epoch u64 | slots | meta | keys u64
 //!             since version 5: | uses
 //!             for each namespace: | evicted u64 | uses
+//!             since version 8: | the release whose rules apply | [`Removals`]
 //!   uses      sketch of counts; since version 7: | sketch of ghosts | queued keys u64
 //!   sketch    next page u32 | ticks u64 | pages u32
 //!   each key, ascending
@@ -17,7 +18,8 @@
 //!
 //! Version 4 is written only when needed: for a map that records the release that all nodes run, or for a collection,
 //! which no log has before that; version 5 when keys are evicted or a policy is set; version 6 once there have been
-//! users, functions or namespaces; version 7 for the S3-FIFO queues. Earlier versions are still read: version 1 had no
+//! users, functions or namespaces; version 7 for the S3-FIFO queues; version 8 once a batch has named its release.
+//! Earlier versions are still read: version 1 had no
 //! map, and the map of version 2 had a fixed set of nodes.
 //!
 //! Everything else is derived: the deadline index and the byte count follow from the keys. Expired keys stay in the
@@ -39,6 +41,7 @@ use crate::command::eviction::Policy;
 use crate::data::collection::{Collection, Form, Kind};
 use crate::data::keyspace::Keyspace;
 use crate::data::keyspace::namespaces::Activity;
+use crate::data::keyspace::removals::Removals;
 use crate::data::keyspace::sketch::{Page, Sketch};
 use crate::data::keyspace::uses::Uses;
 use crate::data::stored::Stored;
@@ -47,7 +50,9 @@ use crate::limits::CHUNK_BYTES;
 use crate::types::{Key, LogTime, Release, Revision};
 
 /// The latest version.
-const CONTENT_VERSION: u8 = 7;
+const CONTENT_VERSION: u8 = 8;
+/// The last version of release 0.2.
+const CONTENT_VERSION_QUEUES: u8 = 7;
 /// The version before S3-FIFO.
 const CONTENT_VERSION_SETTINGS: u8 = 6;
 /// The version before users.
@@ -72,8 +77,10 @@ impl State {
         ];
         let all_uses =
             [uses].into_iter().chain(self.namespaces().activity().iter().map(|it| &it.uses));
-        let version = if all_uses.clone().any(Uses::has_queues) {
+        let version = if Release::V0_3 <= self.keyspace.release() {
             CONTENT_VERSION
+        } else if all_uses.clone().any(Uses::has_queues) {
+            CONTENT_VERSION_QUEUES
         } else if settings != [0; 3] {
             CONTENT_VERSION_SETTINGS
         } else if self.meta.eviction() != Policy::NoEviction || !uses.counts.pages().is_empty() {
@@ -93,6 +100,9 @@ impl State {
         for Activity { evicted, uses } in self.namespaces().activity() {
             evicted.put(&mut buffer);
             put_uses(&mut buffer, uses, version);
+        }
+        if CONTENT_VERSION_QUEUES < version {
+            (self.keyspace.release(), self.keyspace.removals()).put(&mut buffer);
         }
         Chunks {
             buffer,
@@ -298,7 +308,7 @@ impl Loader {
                 *left -= 1;
             }
             (None, None) => {
-                let (version, state, keys) = get_header(&mut input)?;
+                let (version, mut state, keys) = get_header(&mut input)?;
                 if CONTENT_VERSION_EVICTING <= version {
                     self.uses = get_uses(&mut input, version)?;
                 }
@@ -306,6 +316,9 @@ impl Loader {
                 self.activity = namespaces
                     .map(|_| get_activity(&mut input, version))
                     .collect::<Result<_, _>>()?;
+                if CONTENT_VERSION_QUEUES < version {
+                    get_rules(&mut input, &mut state.keyspace)?;
+                }
                 (self.version, self.state) = (version, state);
                 self.keys_left = Some(keys);
             }
@@ -388,6 +401,17 @@ fn get_header(input: &mut &[u8]) -> Result<(u8, State, u64), DecodeError> {
         state.keyspace.set_namespaces(Arc::clone(state.meta.namespaces()));
     }
     Ok((version, state, input.read()?))
+}
+
+/// Takes the end of the header off the front of `input`.
+fn get_rules(input: &mut &[u8], keyspace: &mut Keyspace) -> Result<(), DecodeError> {
+    let (release, removals): (Release, Removals) = input.read()?;
+    if !(Release::V0_3..=Release::LATEST).contains(&release) {
+        return Err(DecodeError::invalid(format!("it is of release {release}: upgrade this node")));
+    }
+    keyspace.upgrade(release);
+    keyspace.set_removals(removals);
+    Ok(())
 }
 
 /// Appends the header of the uses.

@@ -18,7 +18,7 @@ use crate::command::eviction::EVICTION_BYTES;
 use crate::command::{Command, CommandResult, Entry, Reply, codec};
 use crate::data::keyspace::Changes;
 use crate::data::script::{Interpreter, KeyScope, SLOW, Stage};
-use crate::data::{Failure, fit};
+use crate::data::{Failure, fit, limit};
 use crate::limits;
 use crate::types::{Revision, Slot};
 
@@ -111,8 +111,9 @@ impl State {
         let instead = |calls| {
             let output_bytes_max =
                 u32::try_from(limits::SCRIPT_ANSWERS_BYTES_MAX).expect("some MiB");
-            let Batch { visits_max, seed, .. } = *batch;
+            let Batch { release, visits_max, seed, .. } = *batch;
             Command::Run(Box::new(Batch {
+                release,
                 output_bytes_max,
                 visits_max,
                 seed,
@@ -120,10 +121,11 @@ impl State {
                 ..Batch::default()
             }))
         };
+        self.keyspace.upgrade(batch.release);
         if !self.owns_keys(batch.keys()) {
             return (instead(Vec::new()), CommandResult::WrongShard { epoch: self.epoch });
         }
-        if !batch.is_due(&self.keyspace) {
+        if !batch.watched_keys_unchanged(&self.keyspace) {
             return (instead(Vec::new()), CommandResult::Outputs(None));
         }
         let mut stage = Stage::new(std::mem::take(&mut self.keyspace), batch);
@@ -136,12 +138,15 @@ impl State {
                 if stage.is_brief() && is_slow(&output) {
                     return Err(SLOW.into());
                 }
+                if let Some(why) = limit::aborting(&output).filter(|_| batch.is_transaction) {
+                    return Err(why);
+                }
                 room = room.saturating_sub(output.bytes());
                 outputs.push(output);
             }
             Ok(Output::Done)
         });
-        let outputs = if is_slow(&whole) { vec![whole] } else { outputs };
+        let outputs = if whole == Output::Done { outputs } else { vec![whole] };
         let (keyspace, calls) = stage.end();
         self.keyspace = keyspace;
         (instead(calls), CommandResult::Outputs(Some(outputs)))

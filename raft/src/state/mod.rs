@@ -20,6 +20,7 @@
 //!
 //! 1. `now` is the greatest stamp of any applied entry; it never decreases.
 //! 2. Keys of slots that the shard does not own are neither read nor changed.
+//! 3. The shard's rules are those of the latest release that an applied batch has named, and of 0.2 until then.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -40,8 +41,10 @@ use crate::limits;
 use crate::types::{Epoch, Key, LogTime, Revision, Slot};
 
 pub mod content;
+mod cost;
 pub mod effects;
 pub mod meta;
+pub mod release;
 
 #[cfg(test)]
 mod tests;
@@ -91,7 +94,7 @@ pub struct NotOwner {
 }
 
 impl State {
-    /// Applies one committed entry.
+    /// Applies one committed entry, whose commands have passed [`Command::check_supported`].
     pub fn apply(&mut self, entry: &Entry) -> Applied {
         let mut changes = Changes::default();
         self.keyspace.pass(entry.stamp, entry.expired_max, &mut changes);
@@ -203,6 +206,11 @@ impl State {
         self.keyspace.evictable_bytes(policy)
     }
 
+    /// Returns some of the keys that the cluster's `policy` may evict.
+    pub fn sample_evictable(&self, policy: Policy) -> Vec<&Stored> {
+        self.keyspace.sample_evictable(policy)
+    }
+
     /// Returns its namespaces.
     pub fn namespaces(&self) -> &ShardNamespaces {
         self.keyspace.namespaces()
@@ -290,6 +298,9 @@ impl State {
     }
 
     fn execute(&mut self, command: &Command, changes: &mut Changes) -> Reply {
+        if let Command::Run(batch) = command {
+            self.keyspace.upgrade(batch.release);
+        }
         let is_here = match command {
             Command::Own { .. } | Command::Meta(_) => true,
             Command::Run(batch) => self.owns_keys(batch.keys()),

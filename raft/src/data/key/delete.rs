@@ -2,10 +2,11 @@
 
 use crate::command::call::Output;
 use crate::command::{CommandResult, Condition};
+use crate::data::args::SYNTAX_ERROR;
 use crate::data::keyspace::Edit;
 use crate::data::{Keys, Operation, Run};
 use crate::limits;
-use crate::types::Key;
+use crate::types::{Key, Release};
 
 /// Removes a key.
 pub fn delete(edit: &mut Edit<'_>, key: &Key, condition: Condition) -> CommandResult {
@@ -15,21 +16,32 @@ pub fn delete(edit: &mut Edit<'_>, key: &Key, condition: Condition) -> CommandRe
     }
 }
 
-/// Sent to each shard repeatedly until no key is left, because no entry may stall a shard. The number of keys per entry
-/// is an argument, so that replicas of different releases agree.
+/// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
+/// during an upgrade from 0.2, the call is repeated until none is left.
 pub const DELPREFIX: Operation = Operation {
     name: "DELPREFIX",
-    words: "prefix count",
-    summary: "Deletes a limited number of a shard's keys by prefix. Returns the count and whether more may remain.",
+    words: "prefix count [ALL]",
+    summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
     keys: Keys::NONE,
     run: Run::Write(|args| {
         let prefix = args.bytes()?.clone();
         let count = usize::try_from(args.integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
+        let takes_all = match args.option().as_deref() {
+            None => false,
+            Some("ALL") => {
+                args.since(Release::V0_3);
+                true
+            }
+            Some(_) => return Err(SYNTAX_ERROR.into()),
+        };
         Ok(Box::new(move |edit| {
             let (keys, more) = edit.keys(&prefix, count, limits::SCAN_VISITS_MAX);
-            let deleted = keys.iter().filter(|key| edit.remove(key)).count();
-            let deleted = i64::try_from(deleted).expect("a bounded count");
-            Ok(Output::List(vec![Output::Integer(deleted), Output::Integer(more.into())]))
+            let (deleted, more) = if more && takes_all {
+                (edit.remove_prefix(&prefix), false)
+            } else {
+                (keys.iter().filter(|key| edit.remove(key)).count(), more)
+            };
+            Ok(Output::List(vec![Output::count(deleted), Output::Integer(more.into())]))
         }))
     }),
 };

@@ -4,7 +4,8 @@
 //!
 //! 1. Events follow from the entry and the state alone, so all replicas number them alike. Positions of watches
 //!    rely on that: a release must not change the number or order of the events of an existing operation.
-//! 2. Every key that appears, changes or disappears has an event. A lease is not a key, and has none.
+//! 2. Every key that appears, changes or disappears has an event, unless the changes are marked as incomplete. A lease
+//!    is not a key, and has none.
 
 use std::borrow::Cow;
 
@@ -29,7 +30,7 @@ pub struct Event {
     pub effect: Effect,
     /// The operation that caused it, in capitals. Empty for the expiry or eviction of a key.
     pub operation: Cow<'static, str>,
-    /// The shard's revision after the change. Expiry does not increment it.
+    /// The shard's revision after the change. The expiry of a key does not increment it.
     pub revision: Revision,
 }
 

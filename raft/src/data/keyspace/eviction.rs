@@ -113,6 +113,12 @@ impl Keyspace {
         }
     }
 
+    /// Returns some of the keys that the cluster's `policy` may evict.
+    pub fn sample_evictable(&self, policy: Policy) -> Vec<&Stored> {
+        let goal = Goal { namespace: None, policy, bytes_max: 0, keys_max: 0 };
+        self.sample_for(&goal, &mut SeededRng::new(self.applied.0))
+    }
+
     fn shrink(&mut self, goal: &Goal, before: Revision, changes: &mut Changes) {
         let Some(order) = goal.policy.order().filter(|_| self.is_over(goal)) else { return };
         self.pass(self.now, goal.keys_max, changes);
@@ -234,11 +240,7 @@ impl Keyspace {
     /// Returns a sample of the keys that existed `before`, best victims first.
     fn draw(&self, goal: &Goal, before: Revision, rng: &mut SeededRng) -> Vec<Stored> {
         let (seed, is_narrowed) = (rng.draw(), self.is_narrowed(goal));
-        let sample = if is_narrowed {
-            self.sample_candidates(goal, rng)
-        } else {
-            self.sample(goal.policy, rng)
-        };
+        let sample = self.sample_for(goal, rng);
         let older = sample.into_iter().filter(|stored| stored.revision() <= before);
         let mut drawn: Vec<_> =
             older.map(|stored| (self.rank(goal, stored, seed), stored)).collect();
@@ -252,6 +254,14 @@ impl Keyspace {
             GOING_MAX
         };
         drawn.into_iter().take(going).map(|(_, stored)| stored.clone()).collect()
+    }
+
+    fn sample_for(&self, goal: &Goal, rng: &mut SeededRng) -> Vec<&Stored> {
+        if self.is_narrowed(goal) {
+            self.sample_candidates(goal, rng)
+        } else {
+            self.sample(goal.policy, rng)
+        }
     }
 
     /// Returns a sample of all keys that `policy` may evict.

@@ -5,8 +5,8 @@
 //! 1. A key exists while it is stored and its deadline, if it has one, is after `now`. Keys past
 //!    their deadline are absent at once, and removed a bounded number per entry.
 //! 2. `deadlines` holds one item for each stored key with a deadline, and no other.
-//! 3. `applied` counts the operations that changed a key, and nothing else (D10). The revision of a key is that count
-//!    right after its last write.
+//! 3. `applied` counts the operations that changed a key, and since 0.3 the removals of expired fields (D10). The
+//!    revision of a key is that count right after its last change.
 //! 4. `bytes` is the sum over all stored keys of what [`counted_bytes`] returns.
 //! 5. Keys and values are copies of the entry's: a slice would pin the buffer it came in.
 //! 6. No collection is empty except a lease, and `collections` counts them.
@@ -25,17 +25,20 @@ use super::stored::{Collected, Collects, Plain, Stored, Typed};
 use super::tree::{ByDeadline, ByKey, Iter, Order, Tree};
 use super::usage::Usage;
 use super::{Failure, WRONG_TYPE};
-use crate::types::{Key, LogTime, Revision, TtlMs, Value};
+use crate::types::{Key, LogTime, Release, Revision, TtlMs, Value};
 
 pub mod event;
 mod eviction;
 pub mod namespaces;
+mod prefix;
 pub mod quota;
+pub mod removals;
 pub mod sketch;
 pub mod undo;
 pub mod uses;
 
 use event::{Effect, Event, FIELD_EXPIRY};
+use removals::Removals;
 use uses::Uses;
 
 /// Bytes counted per stored key besides key and value: their lengths, its tree slots and allocator overhead. Measured:
@@ -43,7 +46,7 @@ use uses::Uses;
 pub const KEY_OVERHEAD_BYTES: u64 = 96;
 
 /// Item count above which a collection is too slow to free on the apply path.
-const LARGE: usize = 100_000;
+const LARGE: usize = 1_000;
 
 /// The effects of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +61,8 @@ pub struct Changes {
     pub expired: u64,
     /// How many it evicted. They are among `keys`.
     pub evicted: u64,
+    /// Whether it removed keys that `keys` and `events` do not list.
+    pub is_incomplete: bool,
 }
 
 impl Changes {
@@ -87,6 +92,10 @@ pub struct Keyspace {
     /// Key usage counts. Empty unless a policy needs them.
     uses: Arc<Uses>,
     namespaces: namespaces::ShardNamespaces,
+    /// The latest release that a batch has named, from 0.3 on.
+    release: Release,
+    /// Empty before that.
+    removals: Removals,
 }
 
 impl Keyspace {
@@ -103,6 +112,46 @@ impl Keyspace {
     /// Returns the count of mutations applied.
     pub fn applied(&self) -> Revision {
         self.applied
+    }
+
+    /// Returns the release whose rules apply. Below 0.3, those are 0.2's.
+    pub fn release(&self) -> Release {
+        self.release
+    }
+
+    /// Follows the rules of `release` from now on, unless it is an earlier one.
+    pub fn upgrade(&mut self, release: Release) {
+        // Earlier releases are not in the log, so only the leader would see them.
+        if release < Release::V0_3 {
+            return;
+        }
+        if self.release < Release::V0_3 {
+            self.removals = Removals::up_to(self.applied);
+        }
+        self.release = self.release.max(release);
+    }
+
+    /// Returns what is remembered of removed keys.
+    pub fn removals(&self) -> &Removals {
+        &self.removals
+    }
+
+    /// Replaces that with what a snapshot has.
+    pub fn set_removals(&mut self, removals: Removals) {
+        self.removals = removals;
+    }
+
+    /// Whether `key` may have been written after the shard had this revision, or is about to lose expired fields.
+    pub fn has_changed_since(&self, key: &Key, since: Revision) -> bool {
+        match self.stored.get(key.as_bytes()) {
+            Some(stored) if stored.exists_at(self.now) => {
+                stored.first_end().is_some_and(|end| end <= self.now)
+            }
+            stored => {
+                let last = stored.map(Stored::revision).unwrap_or_default();
+                since < last.max(self.removals.last_revision(key.as_bytes()))
+            }
+        }
     }
 
     /// Returns the number of keys, those past their deadline and not yet removed included.
@@ -193,6 +242,18 @@ impl Keyspace {
         first.into_iter().flatten().filter_map(Stored::deadline).min()
     }
 
+    /// Returns how many keys and fields [`Keyspace::pass`] would remove at most.
+    pub fn count_expired(&self, now: LogTime, count_max: u32) -> u64 {
+        let is_due = |due: &Stored| !due.exists_at(now);
+        let fields = if self.field_ends.first().is_some_and(is_due) { count_max } else { 0 };
+        let keys = if self.deadlines.first().is_some_and(is_due) {
+            self.deadlines.iter().take(count_max as usize).take_while(|it| is_due(it)).count()
+        } else {
+            0
+        };
+        keys as u64 + u64::from(fields)
+    }
+
     /// Advances the time, never backwards, and removes up to `count_max` expired keys, ordered by deadline and then by
     /// key, and as many expired fields.
     pub fn pass(&mut self, now: LogTime, count_max: u32, changes: &mut Changes) {
@@ -220,8 +281,12 @@ impl Keyspace {
         {
             let (key, now) = (due.to_key(), self.now);
             let stored = self.stored.get(key.as_bytes()).expect("the index holds what is stored");
-            // Expiry is not a mutation.
-            let revision = stored.revision();
+            let mut revision = stored.revision();
+            if Release::V0_3 <= self.release {
+                // The key stays and its content changes: `WATCH` and ETags must tell.
+                revision = Revision(self.applied.0 + 1);
+                self.applied = revision;
+            }
             let ended =
                 self.update(&key, revision, |hash: &mut Hash| Ok(hash.take_ended(now, count_max)));
             let (count, outcome) = ended.expect("only hashes have fields");
@@ -281,6 +346,9 @@ impl Keyspace {
     fn remove(&mut self, key: &[u8]) -> Option<Stored> {
         let removed = self.stored.remove(key)?;
         self.forget(&removed);
+        if Release::V0_3 <= self.release {
+            self.removals.record(key, removed.revision());
+        }
         Some(removed)
     }
 
@@ -386,6 +454,11 @@ impl Edit<'_> {
     /// Returns the shard's time.
     pub fn now(&self) -> LogTime {
         self.keyspace.now
+    }
+
+    /// Returns the release whose rules apply.
+    pub fn release(&self) -> Release {
+        self.keyspace.release
     }
 
     /// Returns the deadline for a TTL that starts now.

@@ -26,7 +26,7 @@ const AGING_KEYS_MIN: u64 = 16;
 /// The namespaces of a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardNamespaces {
-    settings: Arc<Namespaces>,
+    pub(super) settings: Arc<Namespaces>,
     segments: Vec<Usage>,
     /// One for each namespace.
     activity: Vec<Activity>,
@@ -83,6 +83,12 @@ impl ShardNamespaces {
             namespace.quota_bytes.is_some_and(|quota| quota < usage.bytes)
                 && 0 < usage.within(namespace.quota_policy().scope()).keys
         })
+    }
+
+    /// Returns by how many bytes they are over it in all.
+    pub fn bytes_over_quota(&self) -> u64 {
+        let quota = |index: usize| self.settings.list()[index].quota_bytes.unwrap_or_default();
+        self.over_quota().map(|index| self.usage(index).bytes - quota(index)).sum()
     }
 
     /// Whether the namespace at `index` tracks key usage: its policy needs them, and it is half full.

@@ -6,19 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use super::undo::Undo;
+use super::undo::Savepoint;
 use super::{Changes, Keyspace};
 use crate::command::namespace::{Limit, Violation};
 use crate::data::stored::Stored;
 use crate::data::usage::Usage;
-
-/// What the keys of a write held before it.
-#[derive(Debug)]
-pub struct Checkpoint {
-    undo: Undo,
-    changed_keys: usize,
-    events: usize,
-}
 
 /// What a write did to one namespace.
 #[derive(Default)]
@@ -33,37 +25,33 @@ impl Keyspace {
         &self,
         keys: impl FnOnce() -> Vec<&'a [u8]>,
         changes: &Changes,
-    ) -> Option<Checkpoint> {
+    ) -> Option<Savepoint> {
         if self.namespaces.is_empty() {
             return None;
         }
         let keys = keys();
         let mut namespaces = keys.iter().filter_map(|key| self.namespaces.of(key));
         let is_limited = namespaces.any(|it| it.quota_bytes.or(it.value_bytes_max).is_some());
-        // All fields are named: whatever a write records there must be undone with it.
-        let Changes { keys: changed, events, gone: _, expired: _, evicted: _ } = changes;
         is_limited.then(|| {
-            let mut undo = self.undo();
-            keys.iter().for_each(|key| undo.save(self, key));
-            Checkpoint { undo, changed_keys: changed.len(), events: events.len() }
+            let mut savepoint = self.savepoint(changes);
+            keys.iter().for_each(|key| savepoint.undo.save(self, key));
+            savepoint
         })
     }
 
     /// Undoes the write since `checkpoint` if it exceeds a limit.
     pub fn enforce_limits(
         &mut self,
-        checkpoint: Option<Checkpoint>,
+        checkpoint: Option<Savepoint>,
         changes: &mut Changes,
     ) -> Result<(), Violation> {
         let Some(checkpoint) = checkpoint else { return Ok(()) };
         let Some(violation) = self.violation(&checkpoint) else { return Ok(()) };
-        self.roll_back(checkpoint.undo, changes);
-        changes.keys.truncate(checkpoint.changed_keys);
-        changes.events.truncate(checkpoint.events);
+        self.restore(checkpoint, changes);
         Err(violation)
     }
 
-    fn violation(&self, checkpoint: &Checkpoint) -> Option<Violation> {
+    fn violation(&self, checkpoint: &Savepoint) -> Option<Violation> {
         let settings = self.namespaces.settings();
         let violation = |index: usize, limit, bytes_max| Violation {
             limit,

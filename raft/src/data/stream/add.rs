@@ -6,7 +6,7 @@ use super::id::{Id, whole};
 use super::{Head, Stream, fits};
 use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR};
-use crate::data::{Failure, Keys, Operation, Run, Write};
+use crate::data::{Failure, Keys, Operation, Run, Write, limit};
 use crate::limits;
 
 /// Adds an entry.
@@ -253,7 +253,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
     }
     if !fits(&fields) {
         let most = limits::VALUE_BYTES_MAX;
-        return Err(Failure(format!("ERR an entry has at most {most} bytes").into()));
+        return Err(Failure(format!("{} {most} bytes", limit::STREAM_ENTRY).into()));
     }
     Ok(Box::new(move |edit| {
         if !makes && edit.find::<Stream>(&key)?.is_none() {

@@ -9,6 +9,7 @@ use super::{CONSUMER, GROUP, Head, PENDING, Stream, TAKEN};
 use crate::data::Failure;
 use crate::data::args::Args;
 use crate::data::context::VisitBudget;
+use crate::data::limit;
 use crate::data::map::{put_text, text_at};
 use crate::data::sequence::Item;
 use crate::limits;
@@ -76,7 +77,7 @@ impl Pending {
 pub(super) fn name(args: &mut Args<'_>) -> Result<Bytes, Failure> {
     let (name, most) = (args.bytes()?.clone(), limits::KEY_BYTES_MAX);
     if most < name.len() {
-        let why = format!("ERR the name of a group or a consumer has at most {most} bytes");
+        let why = format!("{} {most} bytes", limit::GROUP_NAME);
         return Err(Failure(why.into()));
     }
     Ok(name)

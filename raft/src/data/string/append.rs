@@ -1,8 +1,8 @@
 //! Changing a part of a value.
 
-use super::{TOO_LONG, extended, replace};
+use super::{extended, replace};
 use crate::command::call::Output;
-use crate::data::{Keys, Operation, Run};
+use crate::data::{Keys, Operation, Run, limit};
 
 /// Adds to the end of a value.
 pub const APPEND: Operation = Operation {
@@ -31,7 +31,7 @@ pub const SETRANGE: Operation = Operation {
     run: Run::Write(|args| {
         let (key, offset, part) = (args.key()?, args.integer()?, args.value()?);
         let start = usize::try_from(offset).map_err(|_negative| "ERR offset is out of range")?;
-        let end = start.checked_add(part.as_bytes().len()).ok_or(TOO_LONG)?;
+        let end = start.checked_add(part.as_bytes().len()).ok_or(limit::STRING)?;
         Ok(Box::new(move |edit| {
             // An empty write does not extend the value.
             let len = if part.as_bytes().is_empty() { 0 } else { end };

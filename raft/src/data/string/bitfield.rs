@@ -4,7 +4,7 @@ use super::{extended, replace};
 use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::stored::Plain;
-use crate::data::{Failure, Keys, Operation, Run};
+use crate::data::{Failure, Keys, Operation, Run, limit};
 use crate::limits;
 
 /// Reads and changes them.
@@ -129,7 +129,7 @@ impl Field {
         let offset = integer(text).and_then(|offset| usize::try_from(offset).ok());
         let offset = offset.and_then(|offset| offset.checked_mul(unit));
         let offset = offset.filter(|offset| offset / 8 < limits::VALUE_BYTES_MAX);
-        let offset = offset.ok_or("ERR bit offset is not an integer or out of range")?;
+        let offset = offset.ok_or(limit::BIT_OFFSET)?;
         Ok(Self { signed, bits, offset })
     }
 

@@ -7,11 +7,9 @@ use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::keyspace::View;
 use crate::data::stored::Plain;
-use crate::data::{Failure, Keys, Operation, Run};
+use crate::data::{Failure, Keys, Operation, Run, limit};
 use crate::limits;
 use crate::types::Key;
-
-const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
 /// Returns a bit.
 pub const GETBIT: Operation = Operation {
@@ -155,7 +153,7 @@ pub const BITOP: Operation = Operation {
 
 fn offset(args: &mut Args<'_>) -> Result<usize, Failure> {
     let offset = args.integer().ok().and_then(|offset| usize::try_from(offset).ok());
-    offset.filter(|at| at / 8 < limits::VALUE_BYTES_MAX).ok_or_else(|| BAD_OFFSET.into())
+    offset.filter(|at| at / 8 < limits::VALUE_BYTES_MAX).ok_or_else(|| limit::BIT_OFFSET.into())
 }
 
 fn bit(args: &mut Args<'_>) -> Result<bool, Failure> {

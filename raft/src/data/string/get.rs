@@ -6,7 +6,7 @@ use super::range;
 use crate::command::call::Output;
 use crate::data::args::Args;
 use crate::data::stored::Stored;
-use crate::data::{Failure, Keys, Operation, Read, Run};
+use crate::data::{Failure, Keys, Operation, Read, Run, limit};
 use crate::limits;
 
 /// Returns a value.
@@ -74,7 +74,7 @@ pub const MGET: Operation = Operation {
                 let value = view.get(key).and_then(Stored::plain);
                 let value: Option<Bytes> = value.map(|it| it.value().into_bytes());
                 let len = value.as_ref().map_or(0, Bytes::len);
-                room = room.checked_sub(len).ok_or("ERR the values are too large together")?;
+                room = room.checked_sub(len).ok_or(limit::VALUES)?;
                 Ok(value.map_or(Output::Nil, Output::Bytes))
             });
             Ok(Output::List(values.collect::<Result<_, Failure>>()?))

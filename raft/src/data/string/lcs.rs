@@ -3,7 +3,7 @@
 use crate::command::call::Output;
 use crate::data::args::SYNTAX_ERROR;
 use crate::data::stored::Plain;
-use crate::data::{Failure, Keys, Operation, Run};
+use crate::data::{Failure, Keys, Operation, Run, limit};
 
 /// Most pairs of bytes that are compared: the shard does nothing else meanwhile.
 const PAIRS_MAX: usize = 1 << 22;
@@ -35,7 +35,7 @@ pub const LCS: Operation = Operation {
             let (a, b) = (value(&a)?, value(&b)?);
             let [a, b] = [a, b].map(|it| it.map_or(&[][..], Plain::value_bytes));
             if PAIRS_MAX < (a.len() + 1) * (b.len() + 1) {
-                return Err("ERR Insufficient memory, the two values are too long for LCS".into());
+                return Err(limit::LCS.into());
             }
             let common = Common::of(a, b);
             Ok(if places {

@@ -17,15 +17,13 @@ pub mod set;
 use super::Failure;
 use super::keyspace::Edit;
 use super::stored::Stored;
+use crate::data::limit;
 use crate::limits;
 use crate::types::{Key, Value};
 
-/// Redis's error for a value that would be too long.
-const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-
 /// Stores another value under a key, which keeps its deadline.
 fn replace(edit: &mut Edit<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
-    let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| TOO_LONG)?;
+    let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| limit::STRING)?;
     let deadline = edit.get(key).and_then(Stored::deadline);
     edit.put(key, &value, deadline);
     Ok(())
@@ -34,7 +32,7 @@ fn replace(edit: &mut Edit<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure
 /// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
 fn extended(edit: &Edit<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
     if limits::VALUE_BYTES_MAX < len {
-        return Err(TOO_LONG.into());
+        return Err(limit::STRING.into());
     }
     let mut bytes = edit.string(key)?.map(|it| it.value_bytes().to_vec()).unwrap_or_default();
     if bytes.len() < len {

@@ -16,9 +16,9 @@ fn check(node: &Node, is_root: bool) -> (usize, u32) {
         Node::Branch(children) => {
             let least = if is_root { 2 } else { 1 };
             assert!((least..=WIDTH).contains(&children.len()), "{} children", children.len());
-            let checked = children.iter().map(|Child { len, node, .. }| {
+            let checked = children.iter().map(|Child { len, bytes, node, .. }| {
                 let (count, depth) = check(node, false);
-                assert_eq!(count, *len);
+                assert_eq!((count, node.totals().1), (*len, *bytes));
                 (count, depth)
             });
             let (counts, depths): (Vec<_>, Vec<_>) = checked.unzip();
@@ -93,6 +93,12 @@ fn a_sequence_is_a_vector() {
         }
         check_all(&sequence, &expected);
         check_all(&clone, &before);
+        for shortest in [3, 35, 2 * LEAF_BYTES, usize::MAX] {
+            let (mut sequence, mut expected) = (sequence.clone(), expected.clone());
+            sequence.retain(|item| shortest <= item.len());
+            expected.retain(|item| shortest <= item.len());
+            check_all(&sequence, &expected);
+        }
     }
     let half = expected.len() / 2;
     sequence.remove(0..half);

@@ -123,6 +123,36 @@ fn a_tree_is_a_sorted_map() {
     churn::<ByDeadline>(crate::seed());
 }
 
+#[test]
+fn ranges_and_filters_remove_what_a_map_would() {
+    let seed = crate::seed();
+    println!("seed {seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let (mut full, mut all) = (Tree::<ByKey>::default(), BTreeMap::new());
+    for new in (0..9_000).map(|number| stored(number, number)) {
+        all.insert(new.key().to_vec(), new.clone());
+        full.insert(new);
+    }
+    let places: Vec<_> = [Vec::new()].into_iter().chain(all.keys().cloned()).collect();
+    for round in 0..24 {
+        let (mut tree, mut expected) = (full.clone(), all.clone());
+        let from = if round % 4 == 0 { 0 } else { random.random_range(0..places.len()) };
+        let to = places.get(from + random.random_range(0..[10, 300, 12_000][round % 3]));
+        tree.remove_range(&places[from], to.map(Vec::as_slice));
+        expected.retain(|key, _| *key < places[from] || to.is_some_and(|to| to <= key));
+        check_tree(&tree, &expected);
+        let stays = |it: &Stored| it.revision().0 % [2, 70, 10_000][round / 8] == 1;
+        tree.retain(&stays);
+        expected.retain(|_, it| stays(it));
+        check_tree(&tree, &expected);
+        for (key, stored) in all.iter().step_by(40) {
+            assert_eq!(tree.insert(stored.clone()), expected.insert(key.clone(), stored.clone()));
+        }
+        check_tree(&tree, &expected);
+    }
+    check_tree(&full, &all);
+}
+
 /// Invariant 5: what is left after most was removed takes little room.
 #[test]
 fn a_tree_that_shrank_is_joined() {

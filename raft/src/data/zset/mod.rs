@@ -46,6 +46,8 @@ pub struct Scored<'a> {
 }
 
 const SCORE_BYTES: usize = 8;
+/// How many members a pass over all of them handles in the time that one is looked up and changed.
+const PASS_ITEMS_PER_CHANGE: usize = 32;
 /// The sign of a floating-point number.
 const SIGN: u64 = 1 << 63;
 
@@ -151,10 +153,28 @@ impl SortedSet {
         self.scores.remove(member)
     }
 
-    /// Takes out the members with these ranks.
+    /// Takes out the members with these ranks. In the index by score that costs the tree's height. In the index by name
+    /// they lie scattered, so it takes the cheapest of three ways.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) {
-        for entry in self.ranked.range(ranks.clone()) {
-            self.scores.remove(&entry.bytes()[SCORE_BYTES..]);
+        let (removed, few) = (ranks.len(), self.len() / PASS_ITEMS_PER_CHANGE);
+        if removed <= few.max(1) {
+            for entry in self.ranked.range(ranks.clone()) {
+                self.scores.remove(&entry.bytes()[SCORE_BYTES..]);
+            }
+        } else if self.len() - removed <= few {
+            self.scores = Map::default();
+            self.scores.touch();
+            let kept =
+                self.ranked.range(0..ranks.start).chain(self.ranked.range(ranks.end..self.len()));
+            for entry in kept {
+                let (score, member) = entry.bytes().split_at(SCORE_BYTES);
+                self.scores.set(member, score);
+            }
+        } else {
+            let [first, last] = [ranks.start, ranks.end - 1].map(|rank| {
+                self.ranked.get(rank).expect("the ranks exist").bytes().split_at(SCORE_BYTES)
+            });
+            self.scores.retain(|it| !(first..=last).contains(&(it.value.bytes(), it.name.bytes())));
         }
         self.ranked.remove(ranks);
     }

@@ -8,6 +8,7 @@ use crate::command::call::Output;
 use crate::data::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
 use crate::data::collection::Content;
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
+use crate::types::Release;
 
 /// Returns a range.
 pub const ZRANGE: Operation = Operation {
@@ -269,10 +270,12 @@ fn remove(args: &mut Args<'_>, form: Form) -> Result<Write, Failure> {
     let key = args.key()?;
     let asked = Asked::plain(args, form)?;
     Ok(Box::new(move |edit| {
-        let mut visits = edit.visits();
+        let (mut visits, is_limited) = (edit.visits(), edit.release() < Release::V0_3);
         let removed = edit.update(&key, |set: &mut SortedSet| {
             let ranks = asked.ranks(set);
-            visits.take(ranks.len())?;
+            if is_limited {
+                visits.take(ranks.len())?;
+            }
             let count = ranks.len();
             set.remove_ranks(ranks);
             Ok(count)

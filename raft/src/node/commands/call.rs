@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use rand::RngExt as _;
 use tokio::time::Instant;
 
@@ -15,7 +15,7 @@ use crate::data::access::{Denied, Need, Permission};
 use crate::data::key::delete::DELPREFIX;
 use crate::data::key::exists::{DBSIZE, RANDOMKEY};
 use crate::data::key::sort;
-use crate::data::{self, Failure};
+use crate::data::{self, Failure, limit};
 use crate::limits;
 use crate::node::Node;
 use crate::node::api::{
@@ -26,10 +26,32 @@ use crate::node::channels::Interest;
 use crate::runtime;
 use crate::shard::Shard;
 use crate::shard::waits::KeyWait;
-use crate::types::{Key, Revision, ShardId, Slot};
+use crate::types::{Key, Release, Revision, ShardId, Slot};
 
 /// Redis's error for keys in different slots.
 pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// A key as [`Node::watch`] saw it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Watched {
+    /// The key.
+    pub key: Key,
+    /// Its revision; 0 if it was missing.
+    revision: Revision,
+    /// The revision of its shard.
+    since: Revision,
+}
+
+/// How a transaction ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Transacted {
+    /// It ran, and these are the replies of its calls.
+    Ran(Vec<Output>),
+    /// A watched key had changed, so nothing ran.
+    WatchedKeyChanged,
+    /// A call exceeded a [limit](limit), so nothing changed. The error begins with `EXECABORT`.
+    Aborted(Failure),
+}
 
 /// How many keys with a prefix were deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,12 +96,12 @@ impl Node {
     /// Validates a call from an operation's number and arguments.
     pub fn call(&self, operation: u16, words: Vec<Bytes>) -> Result<Call, Failure> {
         let call = Call { operation, words };
-        let spec = data::check(&call)?;
+        let spec = data::check(&call, self.release())?;
         // Before it is measured: a script may be much longer than its name.
         let call = self.with_function(spec, self.inner.scripts.complete(call))?;
         let (bytes, bytes_max) = (call.bytes(), limits::TRANSACTION_BYTES_MAX);
         if bytes_max < bytes {
-            let why = format!("ERR the command has {bytes} bytes; one has at most {bytes_max}");
+            let why = format!("{}{bytes} bytes; one has at most {bytes_max}", limit::COMMAND);
             return Err(Failure(why.into()));
         }
         let Some(first) = call.slot() else {
@@ -122,7 +144,7 @@ impl Node {
         let rights = self.permit_calls(calls)?;
         let taken = std::mem::take(calls);
         let operation = if taken.iter().any(Call::writes) {
-            Operation::Write(batch(Vec::new(), taken, rights))
+            Operation::Write(Command::Run(self.batch(taken, rights).into()))
         } else {
             Operation::Read { query: Query::Run(taken), consistency }
         };
@@ -167,14 +189,76 @@ impl Node {
         calls: Vec<Call>,
         deadline: Instant,
     ) -> Result<OutputsAnswer, RequestError> {
+        self.write_batch(calls, |batch| Batch { watched, ..batch }, deadline).await
+    }
+
+    /// Reads the version of a key for [`Node::transact`], linearizably.
+    pub async fn watch_key(&self, key: Key, deadline: Instant) -> Result<Watched, RequestError> {
+        let read = self.get(key.clone(), Consistency::Linearizable, deadline).await?;
+        let revision = read.found.map_or(Revision(0), |found| found.revision);
+        Ok(Watched { key, revision, since: read.facts.applied })
+    }
+
+    /// Runs calls of one shard as `EXEC` does: unless a watched key has changed, even if it was changed back.
+    pub async fn transact(
+        &self,
+        watched: Vec<Watched>,
+        calls: Vec<Call>,
+        deadline: Instant,
+    ) -> Result<Transacted, RequestError> {
+        let watched_since = watched.iter().map(|it| it.since).min();
+        let watched = watched.into_iter().map(|it| (it.key, it.revision)).collect();
+        let complete = |batch: Batch| {
+            if batch.release < Release::V0_3 {
+                return Batch { watched, ..batch };
+            }
+            Batch { watched, watched_since, is_transaction: true, ..batch }
+        };
+        Ok(match self.write_batch(calls, complete, deadline).await?.outputs {
+            None => Transacted::WatchedKeyChanged,
+            Some(outputs) => {
+                limit::aborted(&outputs).map_or(Transacted::Ran(outputs), Transacted::Aborted)
+            }
+        })
+    }
+
+    /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.
+    pub fn aborts_transactions(&self) -> bool {
+        Release::V0_3 <= self.release()
+    }
+
+    /// Returns the release that all nodes run, as far as this one knows.
+    fn release(&self) -> Release {
+        self.inner.ctx.table().meta().release()
+    }
+
+    async fn write_batch(
+        &self,
+        calls: Vec<Call>,
+        complete: impl FnOnce(Batch) -> Batch,
+        deadline: Instant,
+    ) -> Result<OutputsAnswer, RequestError> {
         self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
         let rights = self.permit_calls(&calls)?;
-        let operation = Operation::Write(batch(watched, calls, rights));
+        let operation = Operation::Write(Command::Run(complete(self.batch(calls, rights)).into()));
         let answer = self.inner.router.serve(&operation, self.route, deadline).await?;
         Ok(self.published(outputs(answer)).await)
     }
 
-    /// Deletes keys with `prefix` in bounded steps, until none is left or the deadline is near.
+    fn batch(&self, calls: Vec<Call>, script_rights: Option<Rights>) -> Batch {
+        Batch {
+            release: self.release(),
+            output_bytes_max: u32::try_from(limits::ANSWER_BYTES_MAX).expect("a few MiB"),
+            visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
+            seed: runtime::random().random(),
+            calls,
+            script_rights,
+            ..Batch::default()
+        }
+    }
+
+    /// Deletes the keys with `prefix`, in one step on each shard. While a node still runs 0.2 it takes many, until no key
+    /// is left or the deadline is near.
     pub async fn delete_prefix(
         &self,
         prefix: &Bytes,
@@ -192,17 +276,25 @@ impl Node {
             if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
                 return Ok(PrefixDeleted { complete: false, ..sum });
             }
-            for shard in std::mem::take(&mut shards) {
-                let (deleted, more) = match self.delete_some(shard, prefix, deadline).await {
-                    Ok(step) => step,
-                    Err(error) if has_applied || matches!(error, RequestError::Unknown(_)) => {
-                        return Err(PrefixError::Interrupted(error));
+            let step = async |shard| (shard, self.delete_some(shard, prefix, deadline).await);
+            let mut failed = None;
+            for (shard, step) in join_all(std::mem::take(&mut shards).into_iter().map(step)).await {
+                match step {
+                    Ok((deleted, more)) => {
+                        has_applied = true;
+                        sum.deleted += deleted;
+                        shards.extend(more.then_some(shard));
                     }
-                    Err(error) => return Err(PrefixError::NotApplied(error)),
-                };
-                has_applied = true;
-                sum.deleted += deleted;
-                shards.extend(more.then_some(shard));
+                    Err(error) => {
+                        has_applied |= matches!(error, RequestError::Unknown(_));
+                        failed.get_or_insert(error);
+                    }
+                }
+            }
+            match failed {
+                Some(error) if has_applied => return Err(PrefixError::Interrupted(error)),
+                Some(error) => return Err(PrefixError::NotApplied(error)),
+                None => {}
             }
         }
         Ok(sum)
@@ -231,8 +323,12 @@ impl Node {
         deadline: Instant,
     ) -> Result<(u64, bool), RequestError> {
         self.permit_delete_prefix(prefix)?;
-        let count = limits::DELETED_PER_ENTRY_MAX.to_string().into();
-        let output = self.run_at(shard, &DELPREFIX, vec![prefix.clone(), count], deadline).await?;
+        let words = if Release::V0_3 <= self.release() {
+            vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
+        } else {
+            vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
+        };
+        let output = self.run_at(shard, &DELPREFIX, words, deadline).await?;
         let Output::List(list) = &output else { unreachable!("it answers with a list") };
         match list[..] {
             [Output::Integer(deleted), Output::Integer(more)] => {
@@ -283,7 +379,7 @@ impl Node {
     ) -> Result<Output, RequestError> {
         let (operation, _) =
             data::Operation::named(operation.name.as_bytes()).expect("it is listed");
-        let command = batch(Vec::new(), vec![Call { operation, words }], None);
+        let command = Command::Run(self.batch(vec![Call { operation, words }], None).into());
         let operation = Operation::Change { shard, command };
         let answer = Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
         let answered = outputs(answer).outputs.and_then(|mut outputs| outputs.pop());
@@ -323,25 +419,6 @@ impl Node {
         let elsewhere = self.inner.router.led_elsewhere(&target).map(Waiting::Elsewhere);
         elsewhere.ok_or_else(|| refuse(Refusal::NoLeader { shard, waited_ms: 0 }))
     }
-}
-
-fn batch(
-    watched: Vec<(Key, Revision)>,
-    calls: Vec<Call>,
-    script_rights: Option<Rights>,
-) -> Command {
-    let output_bytes_max = u32::try_from(limits::ANSWER_BYTES_MAX).expect("a few MiB");
-    let visits_max = u32::try_from(limits::VISITS_MAX).expect("a few million");
-    let seed = runtime::random().random();
-    Command::Run(Box::new(Batch {
-        watched,
-        output_bytes_max,
-        visits_max,
-        seed,
-        calls,
-        script_rights,
-        ..Batch::default()
-    }))
 }
 
 fn outputs(answer: Answer) -> OutputsAnswer {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::command::Command;
 use crate::command::access::Users;
@@ -106,6 +106,12 @@ impl Node {
         Arc::clone(self.inner.ctx.table().meta().libraries())
     }
 
+    /// Waits until this node knows every change of the libraries that was acknowledged before. Call it before parsing
+    /// an `FCALL`, which takes the function's code from here: a node that was paused or cut off may have older code.
+    pub async fn sync_libraries(&self, deadline: Instant) -> Result<(), RequestError> {
+        self.newest_settings(deadline).await.map(drop)
+    }
+
     /// Reads a library, off the thread that serves.
     pub async fn read_library(&self, code: Bytes) -> Result<(String, Library), Failure> {
         let read =
@@ -183,9 +189,12 @@ pub(crate) async fn enforce(inner: Arc<Inner>) {
         let table = inner.ctx.table();
         catch_up_namespaces(&inner).await;
         inner.replicas.make_room();
-        let changed = tables.wait_for(|new| new.version() != table.version());
-        // The next round is due either way.
-        drop(timeout(limits::SPACE_POLL_INTERVAL, changed).await);
+        tokio::select! {
+            biased;
+            _changed = tables.wait_for(|new| new.version() != table.version()) => {}
+            () = sleep(limits::SPACE_POLL_INTERVAL) => {}
+            () = inner.replicas.follow_pressure() => {}
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use crate::command::eviction::Policy;
 use crate::limits;
 use crate::node::api::Refusal;
 use crate::shard::Shard;
+use crate::shard::capacity::Budget;
 use crate::state::State;
 use crate::transport::frame::{Kind, Refused};
 use crate::types::{GroupId, NodeId, ShardId};
@@ -31,16 +32,49 @@ impl Replicas {
 
     /// Has the leaders of the data shards evict keys if this node is nearly full.
     pub(crate) fn make_room(&self) {
-        let shards = self.all();
-        for shard in shards.iter().filter(|shard| shard.group().shard != ShardId::META) {
-            self.ask_for_room(shard, shards.len() as u64);
+        for (shard, budget) in self.budgets() {
+            if let Some(budget) = budget {
+                self.send_budget(&shard, budget.growth);
+            }
             shard.make_room();
         }
     }
 
+    /// Keeps the budgets up with the writes, between two calls of [`Replicas::make_room`]. It never returns.
+    pub(crate) async fn follow_pressure(&self) {
+        loop {
+            self.capacity.pressure().await;
+            let budgets = self.budgets();
+            for (shard, budget) in &budgets {
+                // A replica that lags would ask for the same bytes again and again.
+                if let Some(budget) = budget.filter(|it| it.is_warm || shard.leads()) {
+                    self.send_budget(shard, budget.growth);
+                    if budget.growth < 0 {
+                        shard.make_room();
+                    }
+                }
+            }
+            let replicas = u32::try_from(budgets.len()).expect("shards are few");
+            tokio::time::sleep(limits::SPACE_POLL_INTERVAL_EACH * replicas).await;
+        }
+    }
+
+    /// Returns the replicas of data shards, each with its budget if the node is half full.
+    fn budgets(&self) -> Vec<(Shard, Option<Budget>)> {
+        let mut shards = self.all();
+        shards.retain(|shard| shard.group().shard != ShardId::META);
+        let holdings = |policy| shards.iter().map(|shard| shard.holding(policy)).collect();
+        let mut budgets = self.capacity.budgets(holdings).into_iter().flatten();
+        let with_budget = |shard: Shard| {
+            let budget = budgets.next();
+            shard.set_warm(budget.is_some_and(|it| it.is_warm));
+            (shard, budget)
+        };
+        shards.into_iter().map(with_budget).collect()
+    }
+
     /// Tells a shard's leader how much growth this node has room for.
-    fn ask_for_room(&self, shard: &Shard, replicas: u64) {
-        let Some(growth) = self.capacity.growth(shard.state_bytes(), replicas) else { return };
+    fn send_budget(&self, shard: &Shard, growth: i64) {
         let leader = shard.leadership().leader.map(|leader| leader.node());
         if leader == Some(self.ctx.me()) {
             shard.limit_growth(self.ctx.me(), growth);
@@ -67,7 +101,11 @@ impl Replicas {
     }
 
     /// Refuses a command that does not fit into memory, even with eviction.
-    pub(crate) fn admit_growth(&self, shard: &Shard, command: &Command) -> Result<(), Refusal> {
+    pub(crate) async fn admit_growth(
+        &self,
+        shard: &Shard,
+        command: &Command,
+    ) -> Result<(), Refusal> {
         let Some(bound_bytes) = self.ctx.config.settings.memory_bytes_max else { return Ok(()) };
         let key_bytes_max = self.capacity.key_bytes_max();
         let keys_fit =
@@ -75,7 +113,7 @@ impl Replicas {
         if keys_fit && self.has_room(shard, bound_bytes, State::growth_max(command)) {
             return Ok(());
         }
-        let growth = shard.content().state.growth(command);
+        let growth = shard.growth(command).await;
         if let Some(bytes_max) = key_bytes_max.filter(|max| *max < growth.key_bytes) {
             return Err(Refusal::KeyFull { node: self.ctx.me(), bytes_max });
         }
@@ -91,11 +129,10 @@ impl Replicas {
         if bytes.saturating_add(growth) <= bound_bytes {
             return true;
         }
-        let policy = self.capacity.policy();
         let over_max = bound_bytes + bound_bytes / OVER_PART + OVER_BYTES;
         // One command may take the place of many keys, but not of most.
         self.capacity.key_bytes_max().is_some_and(|max| growth <= max)
             && bytes <= over_max
-            && growth <= shard.content().state.evictable_bytes(policy)
+            && growth <= self.capacity.evictable_bytes(&shard.content().state)
     }
 }

@@ -110,6 +110,11 @@ impl Router {
             let text = format!("a request to shard {shard} came in a frame for {group}");
             return Err(Refused::new(Reason::Malformed, text));
         }
+        if let Operation::Write(command) | Operation::Change { command, .. } = &operation {
+            // In the log it would stop every replica.
+            let supported = command.check_supported();
+            supported.map_err(|error| Refused::new(Reason::Malformed, error.to_string()))?;
+        }
         let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
         Ok(forward::encode_verdict(&self.serve_forwarded(group, &operation, deadline).await))
     }

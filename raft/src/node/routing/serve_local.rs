@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::codec::{MILLIS64, Optional, layout};
-use crate::command::call::{Batch, ScriptTime};
+use crate::command::call::{Batch, Output, ScriptTime};
 use crate::command::codec;
 use crate::command::increment::Counted;
 use crate::command::{Command, CommandResult};
@@ -61,7 +61,11 @@ impl Router {
                 Box::pin(self.write_scripts(shard, batch, deadline)).await
             }
             Operation::Write(command) | Operation::Change { command, .. } => {
-                self.write(shard, command.clone(), deadline).await
+                let answer = self.write(shard, command.clone(), deadline).await?;
+                if let (Command::Run(batch), Some(outputs)) = (command, written_outputs(&answer)) {
+                    shard.count_logged_reads(&batch.calls, outputs);
+                }
+                Ok(answer)
             }
             Operation::Scan { scan, consistency, .. } => {
                 let scanned = Box::pin(scan_shard(shard, scan, *consistency, deadline)).await;
@@ -149,12 +153,9 @@ impl Router {
     ) -> Result<Answer, AttemptError> {
         let brief = Batch { script_time: ScriptTime::Brief, ..batch.clone() };
         let answer = self.write(shard, Command::Run(brief.into()), deadline).await?;
-        let Answer::Write(WriteAnswer { result: WriteResult::Outputs(Some(outputs)), .. }) =
-            &answer
-        else {
-            return Ok(answer);
-        };
+        let Some(outputs) = written_outputs(&answer) else { return Ok(answer) };
         if !outputs.first().is_some_and(is_slow) {
+            shard.count_logged_reads(&batch.calls, outputs);
             return Ok(answer);
         }
         let tried = shard.try_scripts(batch.clone().into(), deadline).await;
@@ -169,7 +170,7 @@ impl Router {
     ) -> Result<Answer, AttemptError> {
         let started = Instant::now();
         let id = shard.group().shard;
-        let room = self.admit(shard, &command)?;
+        let room = self.admit(shard, &command).await?;
         let done = shard.write(command, room, deadline).await.map_err(|failure| match failure {
             // A majority is there: what held it up were the writes before it.
             WriteFailure::Withdrawn if self.replicas.is_confirmed(shard) => {
@@ -239,9 +240,9 @@ impl Router {
     }
 
     /// Decides whether a command may be proposed at all.
-    fn admit(&self, shard: &Shard, command: &Command) -> Result<crate::wal::Room, Refusal> {
+    async fn admit(&self, shard: &Shard, command: &Command) -> Result<crate::wal::Room, Refusal> {
         let node = self.ctx.me();
-        self.replicas.admit_growth(shard, command)?;
+        self.replicas.admit_growth(shard, command).await?;
         let bytes = codec::command_bytes(command) as u64;
         self.ctx.directory.wal().admit(bytes).map_err(|full| match full {
             Full::Log => Refusal::LogFull { node },
@@ -278,6 +279,14 @@ impl Router {
             staleness_ms: staleness.map(millis),
         }
     }
+}
+
+/// Returns the replies of a batch that has run.
+fn written_outputs(answer: &Answer) -> Option<&[Output]> {
+    let Answer::Write(WriteAnswer { result: WriteResult::Outputs(outputs), .. }) = answer else {
+        return None;
+    };
+    outputs.as_deref()
 }
 
 fn overloaded(bound: Bound) -> AttemptError {

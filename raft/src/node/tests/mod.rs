@@ -34,6 +34,7 @@ mod channels;
 mod eviction;
 mod feed;
 mod forwarding;
+mod heavy;
 mod membership;
 mod namespaces;
 mod paging;

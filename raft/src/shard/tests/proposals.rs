@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
+use crate::command::call::{Batch, Call};
 use crate::command::{Command, Condition, codec};
 use crate::limits;
 use crate::net::Address;
@@ -16,7 +17,7 @@ use crate::transport::boots::Boots;
 use crate::transport::exchange::Exchange;
 use crate::transport::handshake::{Member, PeerInfo};
 use crate::transport::{Callbacks, Handler, Transport};
-use crate::types::{ClusterId, Epoch, Key, ReplicaId, Sequence, Slot, Value};
+use crate::types::{ClusterId, Epoch, Key, Release, ReplicaId, Sequence, Slot, Value};
 use crate::wal::Wal;
 
 pub(super) const ME: NodeId = NodeId(1);
@@ -265,4 +266,28 @@ async fn a_stale_read_is_as_old_as_the_state_that_it_saw() {
         assert!(took <= age, "{age:?}");
     })
     .await;
+}
+
+/// Peers of a later release may know it, so going on would split the replicas.
+#[tokio::test(start_paused = true)]
+async fn a_replica_stops_at_what_a_later_release_wrote() {
+    let made_up = Call { operation: 60_000, words: vec!["k".into()] };
+    let later = Release { minor: Release::LATEST.minor + 1, ..Release::LATEST };
+    for (batch, why) in [
+        (Batch { calls: vec![made_up], ..Batch::default() }, "operation 60000 is unknown"),
+        (Batch { release: later, ..Batch::default() }, &format!("it needs release {later}")),
+    ] {
+        simulated(async {
+            let wal = log(Duration::from_millis(1));
+            let shard = shard(1, &wal, &Pacer::default()).await;
+            let position = shard.content().position;
+            let submitted = [Command::Run(batch.into()), put(1)].map(|it| submit(&shard, &wal, it));
+            for Submitted { reply, .. } in submitted {
+                assert!(!matches!(reply.await, Ok(Ok(_))), "it went on");
+            }
+            assert!(shard.halted().is_some_and(|it| it.contains(why)), "{:?}", shard.halted());
+            assert_eq!(shard.content().position, position);
+        })
+        .await;
+    }
 }

@@ -304,8 +304,8 @@ fn check_refused(bytes: &[u8], error: LoadError) {
 #[test]
 fn what_is_no_content_is_refused() {
     let two = "0000000000000002";
-    let version = DecodeError::UnknownVersion { what: "a snapshot", found: 8, known: 7 };
-    check_refused(&[8], version.into());
+    let version = DecodeError::UnknownVersion { what: "a snapshot", found: 9, known: 8 };
+    check_refused(&[9], version.into());
     check_refused(&small_with(two, &[SMALL_B, SMALL_AB]), LoadError::Disorder);
     check_refused(&small_with(two, &[SMALL_B, SMALL_B]), LoadError::Disorder);
     let few = small_with("0000000000000003", &[SMALL_AB, SMALL_B]);

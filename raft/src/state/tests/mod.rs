@@ -7,5 +7,7 @@ mod eviction;
 mod namespaces;
 mod operations;
 mod properties;
+mod ranges;
 mod released;
 mod scripts;
+mod transactions;

@@ -309,12 +309,12 @@ fn rotating_one_item_keeps_the_time_to_live_or_none() {
 }
 
 #[test]
-fn a_refused_store_that_a_script_catches_deletes_nothing() {
+fn a_refused_store_ends_its_script_and_deletes_nothing() {
     let mut state = state();
     apply(&mut state, settings(1, [namespace("m", 100, Policy::NoEviction)]));
     state.apply(&entry(["SET m old", "GEOADD geo 1 1 somewhere"].map(redis).into()));
     let script = "EVAL redis.pcall('GEOSEARCHSTORE','m','geo','FROMLONLAT',1,1,'BYRADIUS',5,'km');redis.call('SET','ran',1) 0";
     state.run_scripts(entry(vec![redis(script)]), &mut crate::script::run);
-    let expected = ["old", "1"].map(|it| Output::Bytes(it.into()));
+    let expected = [Output::Bytes("old".into()), Output::Nil];
     assert_eq!(output(&mut state, "MGET m ran"), Output::List(expected.into()));
 }

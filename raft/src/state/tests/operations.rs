@@ -12,7 +12,7 @@ use crate::data::keyspace::counted_bytes;
 use crate::data::{self, OPERATIONS, Operation};
 use crate::state::content::Loader;
 use crate::state::{State, Stored};
-use crate::types::{Epoch, LogTime, Slot};
+use crate::types::{Epoch, LogTime, Release, Slot};
 
 /// Few, so that commands collide.
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -21,15 +21,15 @@ const WORDS: [&str; 9] = ["1", "0", "2", "-1", "1.5", "[a", "+", "b", "*"];
 
 /// Commands that give the key `_` each type; the first leave it missing.
 pub(super) const FILLS: [&[&str]; 8] = [
-        &[],
-        &["SET _ 1 EX 100"],
-        &["HSET _ 0 0 1 1 2 2 b b"],
-        &["RPUSH _ 0 1 2 b"],
-        &["SADD _ 0 1 2 b"],
-        &["ZADD _ 0 0 1 1 2 2 3 b"],
-        &["XADD _ 1-1 b b", "XGROUP CREATE _ 1 0", "XREADGROUP GROUP 1 1 STREAMS _ >"],
-        &["BF.ADD _ b"],
-    ];
+    &[],
+    &["SET _ 1 EX 100"],
+    &["HSET _ 0 0 1 1 2 2 b b"],
+    &["RPUSH _ 0 1 2 b"],
+    &["SADD _ 0 1 2 b"],
+    &["ZADD _ 0 0 1 1 2 2 3 b"],
+    &["XADD _ 1-1 b b", "XGROUP CREATE _ 1 0", "XREADGROUP GROUP 1 1 STREAMS _ >"],
+    &["BF.ADD _ b"],
+];
 
 /// Makes calls that a client could make, several of each operation whose name begins like this.
 pub(super) fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
@@ -38,7 +38,7 @@ pub(super) fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
     for (number, operation) in operations {
         let before = calls.len();
         let tried = (0..2_000).map(|_| Call { operation: number, words: words(operation, random) });
-        calls.extend(tried.filter(|call| data::check(call).is_ok()).take(10));
+        calls.extend(tried.filter(|call| data::check(call, Release::LATEST).is_ok()).take(10));
         // These need a dump payload.
         let is_met =
             before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
@@ -100,7 +100,10 @@ fn entry(random: &mut StdRng, stamp: u64, calls: &[Call]) -> Entry {
     let (output_bytes_max, visits_max) = (random.random_range(0..2 << 20), 1_000);
     let batch =
         Batch { output_bytes_max, visits_max, seed: random.random(), calls, ..Batch::default() };
-    let commands = vec![Command::Run(Box::new(batch))];
+    // The shard is upgraded on the way.
+    let release = if stamp < 20_000 { Release::V0_2 } else { Release::LATEST };
+    let is_transaction = release != Release::V0_2 && random.random();
+    let commands = vec![Command::Run(Box::new(Batch { release, is_transaction, ..batch }))];
     Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }
 
@@ -142,7 +145,7 @@ fn no_operation_overflows_on_extreme_numbers() {
         for (at, extreme) in (1..call.words.len()).flat_map(|at| EXTREMES.map(|it| (at, it))) {
             let mut call = call.clone();
             call.words[at] = extreme.into();
-            if data::check(&call).is_ok() {
+            if data::check(&call, Release::LATEST).is_ok() {
                 accepted += states.iter().filter(|it| run(it, &call).1.is_empty()).count();
             }
         }
@@ -219,7 +222,9 @@ fn check_replicas(name: &str) {
         let entry = entry(&mut random, 1_000 + 20 * round, &calls);
         let (before, applied) = (state.clone(), state.apply(&entry));
         assert_eq!(applied, other.apply(&entry), "{entry:?}");
-        super::events::check(&before, &applied.changes.events, &state);
+        if !applied.changes.is_incomplete {
+            super::events::check(&before, &applied.changes.events, &state);
+        }
         if round % 40 == 0 {
             other = rebuilt(&state);
             assert_eq!(other, state);

@@ -18,13 +18,13 @@ use rand::{RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::operations::{FILLS, calls, fill, filled_by, run};
-use crate::codec::{Encode, Sink, Source};
+use crate::codec::{Decode, Encode, Sink, Source};
 use crate::command::call::{Batch, Call};
 use crate::command::{Command, Entry, codec};
-use crate::data::{OPERATIONS, Operation};
+use crate::data;
 use crate::limits;
 use crate::state::{Applied, State};
-use crate::types::{LogTime, Release};
+use crate::types::{LogTime, Release, Revision};
 
 /// Every release that logs operations.
 const RELEASED: [Release; 1] = [Release::V0_2];
@@ -58,10 +58,11 @@ fn batch(call: Call, states: &[State], random: &mut StdRng) -> Batch {
     // Some run into the limits of their batch.
     let (output_bytes_max, visits_max) =
         if random.random_ratio(1, 5) { (70, 1) } else { (4 << 20, 1_000) };
-    Batch { output_bytes_max, visits_max, seed: random.random(), calls, ..Batch::default() }
+    let (release, seed) = (Release::LATEST, random.random());
+    Batch { release, output_bytes_max, visits_max, seed, calls, ..Batch::default() }
 }
 
-fn record(release: Release) {
+fn record() {
     let (mut random, states) = (StdRng::seed_from_u64(1), FILLS.map(filled_by));
     let (mut state, mut log) = (filled_by(&[]), BytesMut::new());
     let logged = calls(&mut random, "").into_iter().filter(|call| call.script().is_none());
@@ -71,13 +72,13 @@ fn record(release: Release) {
         let entry = Entry { stamp, expired_max: 2, eviction: None, commands };
         (codec::encode(&entry), digest(&state.apply(&entry), &state)).put(&mut log);
     }
-    fs::write(path(release), log).expect("the folder is writable");
+    fs::write(path(Release::LATEST), log).expect("the folder is writable");
 }
 
 #[test]
 fn released_entries_replay_with_their_results() {
     if std::env::var_os("STEADFAST_TEST_RECORD").is_some() {
-        record(Release::V0_2);
+        record();
     }
     for release in RELEASED {
         let mut log = Bytes::from(fs::read(path(release)).expect("each release has a log"));
@@ -89,10 +90,50 @@ fn released_entries_replay_with_their_results() {
             assert_eq!(digest(&applied, &state), expected, "{release}: {entry:?}: {applied:?}");
             entries += 1;
         }
-        let known = |number: &u16| Operation::numbered(*number).is_some();
-        let operations = (1..).take(OPERATIONS.len()).filter(known).count();
-        assert!(4 * operations < entries, "{entries} entries for {operations} operations");
+        assert!(900 < entries, "only {entries} entries of {release}");
     }
+}
+
+#[test]
+fn a_later_option_is_refused_until_all_nodes_have_it() {
+    let check = |command, release| data::check(&fill(command, "_"), release).map(drop);
+    assert_eq!(check("DELPREFIX a 9", Release::V0_2), Ok(()));
+    assert_eq!(check("DELPREFIX a 9 ALL", Release::V0_3), Ok(()));
+    let refused = check("DELPREFIX a 9 ALL", Release::V0_2).unwrap_err().to_string();
+    assert!(refused.contains("needs release 0.3 on all nodes"), "{refused}");
+}
+
+#[test]
+fn the_latest_release_is_that_of_the_build() {
+    assert_eq!(Release::of(env!("CARGO_PKG_VERSION")), Some(Release::LATEST));
+}
+
+/// These bytes are on users' disks. If they change, add a version; never edit them.
+#[test]
+fn batches_and_snapshots_of_0_3_keep_their_bytes() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let batch = Batch {
+        release: Release::V0_3,
+        is_transaction: true,
+        watched_since: Some(Revision(7)),
+        output_bytes_max: 99,
+        calls: vec![fill("SET k v", ""), fill("DEL k", "")],
+        ..Batch::default()
+    };
+    assert_eq!(
+        hex(&batch.to_bytes()),
+        "4000000000630000000000000000000000000002001200020000000\
+         16b000000017600250001000000016b0000000301010000000000000007"
+    );
+    assert_eq!(Batch::from_bytes(batch.to_bytes()).as_ref(), Ok(&batch));
+    let mut state = filled_by(&[]);
+    super::transactions::apply(&mut state, batch);
+    let content = "08000000000000000100000000000000020000000000000001000100003fff0000000000000000000000000000\
+        000000000000000000000000000000000000000000000000000001000000000000000000000000000000000000\
+        000000000000000000000000000000000000000000000000000000000000000000000000000000000000000000\
+        0000000000000000000000000000000000000000000300000000000000000001001da921e37000000000000000\
+        010000000000000000";
+    assert_eq!(hex(&state.chunks().collect::<Vec<_>>().concat()), content);
 }
 
 /// Apply reads these, and no entry carries them. To change one, keep the old value for earlier releases: see

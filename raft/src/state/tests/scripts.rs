@@ -51,8 +51,8 @@ use crate::data::{self, Operation};
 use crate::state::meta::{Meta, NodePhase, NodeRecord, OperationRecord};
 use crate::state::{NotOwner, State, Stored};
 use crate::types::{
-    ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, ReplicaId, Revision, ShardId, Slot,
-    TtlMs,
+    ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, Release, ReplicaId, Revision, ShardId,
+    Slot, TtlMs,
 };
 
 macro_rules! scripts {
@@ -192,7 +192,7 @@ impl Scripted {
             words.push(Bytes::copy_from_slice(word.as_bytes()));
         }
         let call = Call { operation, words };
-        if let Err(failure) = data::check(&call) {
+        if let Err(failure) = data::check(&call, Release::LATEST) {
             return Ok(format!("refused: {failure}"));
         }
         if spec.writes() {

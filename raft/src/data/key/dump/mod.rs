@@ -27,7 +27,7 @@ use crate::data::number::float;
 use crate::data::set::Set;
 use crate::data::stored::Stored;
 use crate::data::zset::{Scored, SortedSet};
-use crate::data::{Failure, Keys, Operation, Run};
+use crate::data::{Failure, Keys, Operation, Run, limit};
 use crate::limits;
 use crate::types::{LogTime, Value};
 
@@ -40,7 +40,7 @@ const VERSION: u16 = 9;
 const VERSION_MAX: u16 = 12;
 const FOOTER_BYTES: usize = 10;
 const CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
-const BAD_FORMAT: &str = "ERR Bad data format";
+const BAD_FORMAT: &str = limit::PAYLOAD;
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;

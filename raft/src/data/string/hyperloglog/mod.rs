@@ -4,7 +4,7 @@ use self::sketch::Sketch;
 use super::replace;
 use crate::command::call::Output;
 use crate::data::keyspace::View;
-use crate::data::{Failure, Keys, Operation, Run};
+use crate::data::{Failure, Keys, Operation, Run, limit};
 use crate::types::Key;
 
 mod sketch;
@@ -71,7 +71,7 @@ fn find(view: &View<'_>, key: &Key) -> Result<Option<Sketch>, Failure> {
 /// Returns the union of the sketches under `keys`. A missing key counts as empty.
 fn union(view: &View<'_>, keys: &[Key]) -> Result<Sketch, Failure> {
     if UNION_KEYS_MAX < keys.len() {
-        return Err(Failure(format!("ERR a union takes at most {UNION_KEYS_MAX} keys").into()));
+        return Err(Failure(format!("{} {UNION_KEYS_MAX} keys", limit::UNION).into()));
     }
     let mut union = find(view, &keys[0])?.unwrap_or_default();
     for key in &keys[1..] {
