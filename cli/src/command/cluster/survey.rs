@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::report::{EndpointReport, Report};
 use crate::api::cluster::{ClusterView, ShardsView};
@@ -18,6 +18,15 @@ const NODES_MAX: usize = 100;
 /// Time in which nodes notice that one of them has died.
 const NOTICE_TIME: Duration = Duration::from_millis(200);
 
+/// How long a survey waits for endpoints, where that is less than the client's timeout.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Patience {
+    /// For the first response.
+    pub(super) first: Duration,
+    /// For the others, once a node has responded: it can speak for them.
+    pub(super) others: Duration,
+}
+
 type Views = BTreeMap<String, Result<ClusterView, ClientError>>;
 
 /// Asks every endpoint of `client`, and every node that those name.
@@ -27,11 +36,22 @@ type Views = BTreeMap<String, Result<ClusterView, ClientError>>;
 ///
 /// A node that rejects the token is up, so that is the error if no other responded.
 pub(in crate::command) async fn survey(client: &Client) -> Result<Report, ClientError> {
+    survey_within(client, None).await
+}
+
+/// Like [`survey`], but gives up on endpoints that are slower than `patience` allows.
+pub(super) async fn survey_within(
+    client: &Client,
+    patience: Option<Patience>,
+) -> Result<Report, ClientError> {
     let mut known = Views::new();
     let mut next: BTreeSet<String> = client.endpoints().iter().cloned().collect();
     // Once for the endpoints given, once for those that they name.
     for _ in 0..2 {
-        known.extend(views(client, &next).await);
+        let has_view = known.values().any(Result::is_ok);
+        let patience =
+            patience.map(|it| if has_view { Patience { first: it.others, ..it } } else { it });
+        known.extend(views(client, &next, patience).await);
         next = named_by(&known).filter(|endpoint| !known.contains_key(endpoint)).collect();
     }
     let answered: BTreeSet<String> = known
@@ -51,10 +71,11 @@ pub(in crate::command) async fn survey(client: &Client) -> Result<Report, Client
     let mut heard = Vec::new();
     if misses_somebody(&known) {
         sleep(NOTICE_TIME).await;
-        known.extend(views(client, &answered).await);
-        heard = join_all(answered.iter().map(|endpoint| client.shards(endpoint))).await;
+        known.extend(views(client, &answered, patience).await);
+        let deadline = patience.map(|it| Instant::now() + it.first);
+        heard = join_all(answered.iter().map(|it| until(deadline, client.shards(it)))).await;
     }
-    let heard: Vec<ShardsView> = heard.into_iter().flatten().collect();
+    let heard: Vec<ShardsView> = heard.into_iter().flatten().flatten().collect();
     Ok(Report::with_peer_reports(witnesses(known), &heard))
 }
 
@@ -75,10 +96,10 @@ fn witnesses(known: Views) -> Vec<EndpointReport> {
 
 /// Asks these endpoints at the same time. The answers are in the order of the endpoints.
 pub async fn ask(client: &Client, endpoints: &BTreeSet<String>) -> Vec<EndpointReport> {
-    witnesses(views(client, endpoints).await)
+    witnesses(views(client, endpoints, None).await)
 }
 
-async fn views(client: &Client, endpoints: &BTreeSet<String>) -> Views {
+async fn views(client: &Client, endpoints: &BTreeSet<String>, patience: Option<Patience>) -> Views {
     let mut calls = JoinSet::new();
     for endpoint in endpoints.iter().take(NODES_MAX).cloned() {
         let client = client.clone();
@@ -87,7 +108,28 @@ async fn views(client: &Client, endpoints: &BTreeSet<String>) -> Views {
             (endpoint, view)
         });
     }
-    calls.join_all().await.into_iter().collect()
+    let late = |endpoint: &String| {
+        let (endpoint, why) = (endpoint.clone(), "no response in time".to_owned());
+        (endpoint.clone(), Err(ClientError::NoAnswer { endpoint, why, mutates: false }))
+    };
+    let mut views: Views = endpoints.iter().take(NODES_MAX).map(late).collect();
+    let mut deadline = patience.map(|it| Instant::now() + it.first);
+    while let Some(Some(done)) = until(deadline, calls.join_next()).await {
+        let (endpoint, view) = done.expect("a request does not panic");
+        if view.is_ok() {
+            deadline = deadline.min(patience.map(|it| Instant::now() + it.others));
+        }
+        views.insert(endpoint, view);
+    }
+    views
+}
+
+/// Runs `work` until the deadline, if there is one.
+async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
+    }
 }
 
 /// Returns why an endpoint did not respond, without its name.

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::report::{EndpointReport, Replica, Report, Verdict};
-use super::survey::survey;
+use super::survey::{Patience, survey_within};
 use crate::api::cluster::Role;
 use crate::api::duration;
 use crate::client::{Client, ClientError};
@@ -21,12 +21,18 @@ Examples:
   steadfast cluster wait --for leader --timeout 2m && ./load-test
 
 leader: every shard has a leader just confirmed by a quorum, so all keys are available.
-healthy: in addition, every node is up and ready.
+healthy: in addition, every node is up and ready, and its replicas have caught up.
+
+A node that is unreachable from here counts as its peers see it.
 
 On timeout, prints what is missing and exits with 8.";
 
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long one poll waits for any response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long it then waits for the other nodes at most.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum wait. Anything longer should be reported as no progress.
 const WAIT_MS_MAX: u64 = 24 * 3_600_000;
 
@@ -39,7 +45,7 @@ pub struct Wait {
 
     /// How long to wait, such as 30s or 10m
     // It takes the place of the client's option of this name, which bounds one request.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = wait_time)]
     timeout: Duration,
 }
 
@@ -49,8 +55,13 @@ impl Wait {
         let started = Instant::now();
         let deadline = started + self.timeout;
         let mut report = nothing_seen(client);
+        // The client's timeout is that of the whole wait, which one silent address would use up.
+        let others = STRAGGLER_TIMEOUT.min(self.timeout / 5);
+        let patience = Some(Patience { first: RESPONSE_TIMEOUT, others });
         loop {
-            let Ok(seen) = timeout_at(deadline, survey(client)).await else { break };
+            let Ok(seen) = timeout_at(deadline, survey_within(client, patience)).await else {
+                break;
+            };
             report = seen?;
             if report.meets(self.goal) || deadline <= Instant::now() + POLL_INTERVAL {
                 break;
@@ -70,7 +81,7 @@ fn nothing_seen(client: &Client) -> Report {
     Report::of(client.endpoints().iter().map(silent).collect())
 }
 
-fn patience(text: &str) -> Result<Duration, String> {
+fn wait_time(text: &str) -> Result<Duration, String> {
     match duration::parse_ms(text).map_err(|error| error.to_string())? {
         0 => Err("a wait must be at least 1ms".to_owned()),
         ms if WAIT_MS_MAX < ms => Err("a wait must be at most 24h".to_owned()),
