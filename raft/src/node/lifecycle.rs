@@ -1,11 +1,12 @@
 //! Builds the parts of a node, starts their tasks, and stops them in order.
 
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::api::Route;
 use super::bootstrap::Bootstrap;
@@ -27,12 +28,18 @@ use crate::disk::is_passing;
 use crate::limits;
 use crate::runtime::{self, Task};
 use crate::transport::Transport;
+use crate::transport::refusal::Code;
+use crate::types::ShardId;
 use crate::wal::Writer;
 
 /// How long a node that stops waits for its replicas and its disk at the very end.
 const HALT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a node checks for panicked tasks.
 const TASK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a starting node checks whether its replicas are open.
+const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A change of the free disk space that may be a new snapshot.
+const SPACE_CHANGE_BYTES_MIN: u64 = 1 << 20;
 
 /// The writer of the log: a thread on a real disk, a task on a simulated one.
 #[derive(Debug)]
@@ -122,7 +129,7 @@ impl Node {
     }
 
     /// Resolves when the node must stop: its disk failed, its peers found its directory out of
-    /// date, or a task panicked.
+    /// date, or a task panicked. Also when it was removed from the cluster: see [`Node::is_removed`].
     pub async fn failed(&self) -> String {
         let mut failed = self.inner.ctx.tasks.failure();
         loop {
@@ -133,6 +140,11 @@ impl Node {
                 Err(_elapsed) => {}
             }
         }
+    }
+
+    /// Whether the node has learnt that it was removed from the cluster, which is no error.
+    pub fn is_removed(&self) -> bool {
+        self.inner.ctx.tasks.is_removed()
     }
 }
 
@@ -223,7 +235,11 @@ impl Inner {
         });
         self.spawn(|inner| async move {
             let refusal = inner.ctx.transport().must_stop().await;
-            inner.ctx.tasks.fail(refusal.to_string());
+            if refusal.code == Code::Left {
+                inner.ctx.tasks.set_removed(refusal.text);
+            } else {
+                inner.ctx.tasks.fail(refusal.text);
+            }
         });
         self.spawn(|inner| async move { inner.keep_reserve().await });
         self.spawn(|inner| async move { inner.leaders.balance().await });
@@ -242,37 +258,55 @@ impl Inner {
     async fn keep_reserve(&self) {
         let mut kept_bytes = 0;
         loop {
-            tokio::time::sleep(limits::START_RESERVE_INTERVAL).await;
-            if !self.replicas.absent_shards().is_empty() {
-                continue;
+            // Until then, this start needs that space.
+            while !self.are_replicas_open() {
+                sleep(OPEN_CHECK_INTERVAL).await;
             }
-            let snapshots = Arc::clone(&self.ctx.seams.snapshots);
-            let reading = snapshots.thread().run(move || snapshots.reading_bytes());
-            let reading_bytes = match reading.await {
-                Ok(bytes) => bytes,
-                Err(error) if is_passing(&error) => continue,
+            match self.grow_reserve(kept_bytes).await {
+                Ok(bytes) => kept_bytes = bytes,
+                Err(error) if is_passing(&error) => {}
                 Err(error) => {
-                    return self.ctx.tasks.fail(format!("the snapshots cannot be listed: {error}"));
-                }
-            };
-            let needed_bytes = limits::START_RESERVE_BYTES as u64 + reading_bytes.unwrap_or(0);
-            if needed_bytes <= kept_bytes {
-                continue;
-            }
-            // A bit more, so that it does not grow each time.
-            let bytes = needed_bytes + reading_bytes.unwrap_or(0) / 4;
-            match self.ctx.directory.reserve(bytes).await {
-                Ok(true) if reading_bytes.is_none() => return,
-                Ok(true) => kept_bytes = bytes,
-                Ok(false) => {}
-                Err(error) => {
-                    return self
-                        .ctx
-                        .tasks
-                        .fail(format!("the disk reserve cannot be written: {error}"));
+                    let why = format!("the disk reserve cannot be written: {error}");
+                    return self.ctx.tasks.fail(why);
                 }
             }
+            // A timeout is as good a reason to look again.
+            timeout(limits::START_RESERVE_INTERVAL, self.free_space_changed()).await.ok();
         }
+    }
+
+    /// Grows a reserve of `kept_bytes` if the snapshots need more. Returns its size, as far as that is certain.
+    async fn grow_reserve(&self, kept_bytes: u64) -> io::Result<u64> {
+        let snapshots = Arc::clone(&self.ctx.seams.snapshots);
+        let reading = snapshots.thread().run(move || snapshots.reading_bytes());
+        let reading_bytes = reading.await?.unwrap_or(0);
+        let needed_bytes = limits::START_RESERVE_BYTES as u64 + reading_bytes;
+        if needed_bytes <= kept_bytes {
+            return Ok(kept_bytes);
+        }
+        // A bit more, so that it does not grow each time.
+        let bytes = needed_bytes + reading_bytes / 4;
+        Ok(if self.ctx.directory.reserve(bytes).await? { bytes } else { kept_bytes })
+    }
+
+    async fn free_space_changed(&self) {
+        let free_bytes = || self.ctx.directory.space().free_bytes;
+        let before = free_bytes();
+        while free_bytes().abs_diff(before) < SPACE_CHANGE_BYTES_MIN {
+            sleep(limits::SPACE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether every replica that the map assigns to this node has read its snapshot.
+    fn are_replicas_open(&self) -> bool {
+        if self.ctx.directory.member().is_none() {
+            return true;
+        }
+        let (me, table) = (self.ctx.me(), self.ctx.table());
+        let is_here =
+            |shard: &&ShardId| table.meta().replicas(**shard).iter().any(|it| it.node() == me);
+        let mut assigned = table.meta().shards().keys().filter(is_here);
+        table.is_known() && assigned.all(|shard| self.replicas.get(*shard).is_some())
     }
 
     /// Fails the node if a task has panicked. It would otherwise look healthy while it never

@@ -241,7 +241,9 @@ impl Inner {
 
     /// Reports that this node must stop. The first reason is kept.
     fn stop(&self, refusal: &Refusal) {
-        tracing::error!(%refusal, "a peer reports that this node must stop");
+        if refusal.code != refusal::Code::Left {
+            tracing::error!(%refusal, "a peer reports that this node must stop");
+        }
         self.stop.send_if_modified(|stop| {
             let first = stop.is_none();
             stop.get_or_insert_with(|| refusal.clone());

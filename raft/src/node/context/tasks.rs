@@ -10,6 +10,7 @@ use crate::runtime::{self, Task, watch};
 pub(crate) struct Tasks {
     running: Mutex<Vec<Task<()>>>,
     stopping: AtomicBool,
+    removed: AtomicBool,
     failure: watch::Sender<Option<String>>,
 }
 
@@ -43,6 +44,20 @@ impl Tasks {
     /// Records a fatal error. The first one is kept.
     pub(crate) fn fail(&self, why: String) {
         tracing::error!(why, "this node must stop");
+        self.end(why);
+    }
+
+    /// Ends the node without an error, because it was removed from the cluster.
+    pub(crate) fn set_removed(&self, why: String) {
+        self.removed.store(true, Ordering::SeqCst);
+        self.end(why);
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::SeqCst)
+    }
+
+    fn end(&self, why: String) {
         self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
             failure.get_or_insert(why);

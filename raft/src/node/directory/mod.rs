@@ -37,12 +37,11 @@ use crate::wal::{self, Place, Start, Wal, WalConfig, Writer};
 pub mod identity;
 pub mod peer_memory;
 pub(super) mod record;
+mod reserve;
 pub mod stopped;
 
 /// How often what is remembered of the peers is saved, if it changed.
 const MEMORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The file that holds room for the next start.
-const RESERVE: &str = "reserve";
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -75,8 +74,9 @@ pub(super) fn open(
     let path = &config.data;
     let disk = &seams.disk;
     let lock = lock(&**disk, path)?;
-    give_back_reserve(&**disk, path).map_err(|error| unusable(path, "its reserve", &error))?;
     let (identity, wal, writer) = identity_and_log(config, disk, &mut random)?;
+    reserve::grow(&**disk, path, reserve::IDENTITY_BYTES)
+        .map_err(|error| unusable(path, "its reserve", &error))?;
     let memory = PeerMemory::open(&**disk, path).map_err(refused)?;
     seams.snapshots.clean().map_err(|error| unusable(path, "its snapshots", &error))?;
     let directory = Directory {
@@ -112,14 +112,6 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, StartError> {
     })
 }
 
-/// Frees the room that an earlier start kept for this one.
-fn give_back_reserve(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    match disk.remove_file(&path.join(RESERVE)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
 fn identity_and_log(
     config: &NodeConfig,
     disk: &Arc<dyn Disk>,
@@ -140,7 +132,9 @@ fn identity_and_log(
     };
     let lease = settings.election_max;
     let unwritten = |error: io::Error| unusable(path, "its identity", &error);
-    match identity::open(Arc::clone(disk), path.clone()).map_err(refused)? {
+    let opened = identity::open(Arc::clone(disk), path.clone()).map_err(refused)?;
+    reserve::free(&**disk, path).map_err(|error| unusable(path, "its reserve", &error))?;
+    match opened {
         Opened::First => {
             let identity = Identity::first(Arc::clone(disk), path.clone(), lease, random);
             disk.create_dir_all(&log).map_err(|error| unusable(path, "its log", &error))?;
@@ -345,24 +339,9 @@ impl Directory {
         saved
     }
 
-    /// Reserves `bytes` for the next start. Returns `false`, and keeps the old reserve, if it
-    /// cannot.
+    /// Reserves `bytes` for the next start, or as many as fit. Returns whether all do.
     pub(super) async fn reserve(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
-        let reserving = self.write(move |directory| {
-            let path = directory.path.join(RESERVE);
-            let file = match directory.disk.open(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    directory.disk.create(&path)?
-                }
-                opened => opened?,
-            };
-            file.allocate(bytes)?;
-            file.sync_all()
-        });
-        match reserving.await {
-            Err(error) if is_passing(&error) => Ok(false),
-            reserved => reserved.map(|()| true),
-        }
+        self.write(move |directory| reserve::grow(&*directory.disk, &directory.path, bytes)).await
     }
 
     /// Runs disk I/O off the runtime, in order, and to completion even if the caller is cancelled.

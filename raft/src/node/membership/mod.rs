@@ -213,7 +213,7 @@ async fn follow_map(membership: Arc<Membership>, meta: Shard) {
             membership.ctx.set_table(RoutingTable::of(map));
         }
         if membership.ctx.table().meta().has_left(membership.ctx.me()) {
-            membership.ctx.tasks.fail(Refusal::left(membership.ctx.me()).text);
+            membership.ctx.tasks.set_removed(Refusal::left(membership.ctx.me()).text);
         }
         membership.update_peers(&meta);
         membership.close_unlisted().await;

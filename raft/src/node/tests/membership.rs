@@ -78,6 +78,7 @@ fn a_cluster_grows_from_three_to_five_and_shrinks_again() {
         assert_eq!(hosts[4].nodes(), BTreeSet::from([2, 4, 5]));
         let told = timeout(PATIENCE, hosts[0].node.failed()).await.expect("it hears that it left");
         assert!(told.contains("removed from the cluster"), "{told}");
+        assert!(hosts[0].node.is_removed() && !hosts[1].node.is_removed());
         for number in 0..60 {
             let found = get(&hosts[3], &format!("key {number}")).await;
             assert!(found.is_some(), "key {number} is lost");

@@ -1,0 +1,77 @@
+//! The `reserve` file: disk space that lets a node start on a full disk.
+//!
+//! A start rewrites the identity and copies each snapshot to read it. It frees the reserve for that, and takes it back
+//! as early as it can, because whatever filled the disk may still be writing:
+//!
+//! ```text
+//!   free all --> write the identity --> take back enough for the next identity --> open the replicas --> take back all
+//! ```
+
+use std::io;
+use std::path::Path;
+
+use crate::disk::{Disk, is_full, is_passing};
+
+const NAME: &str = "reserve";
+/// What stays reserved while the replicas are opened.
+pub(super) const IDENTITY_BYTES: u64 = 256 << 10;
+/// The smallest part that is worth taking: a block.
+const STEP_BYTES_MIN: u64 = 4 << 10;
+
+/// Frees the space that an earlier start kept for this one.
+pub(super) fn free(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+    match disk.remove_file(&directory.join(NAME)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Grows the reserve to `bytes`, or as far as the disk allows. Returns whether it has that size.
+pub(super) fn grow(disk: &dyn Disk, directory: &Path, bytes: u64) -> io::Result<bool> {
+    match allocate(disk, &directory.join(NAME), bytes) {
+        Err(error) if is_passing(&error) => Ok(false),
+        grown => grown,
+    }
+}
+
+fn allocate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<bool> {
+    let file = match disk.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(path)?,
+        opened => opened?,
+    };
+    let before = file.len_bytes()?;
+    let (mut kept, mut step) = (before, bytes.saturating_sub(before));
+    // By trial: free space says nothing of quotas or of the file system's overhead.
+    while kept < bytes {
+        let next = bytes.min(kept + step);
+        match file.allocate(next) {
+            Ok(()) => kept = next,
+            Err(error) if !is_full(&error) => return Err(error),
+            Err(_) if step <= STEP_BYTES_MIN => break,
+            Err(_) => step /= 2,
+        }
+    }
+    if before < kept {
+        file.sync_all()?;
+    }
+    Ok(bytes <= kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+
+    #[test]
+    fn reserve_takes_what_is_left_of_a_full_disk() {
+        let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
+        disk.create_dir_all(directory).expect("there is room");
+        disk.fill(100 << 10);
+        assert!(!grow(&disk, directory, 1 << 20).expect("a full disk is no error"));
+        let kept = || disk.open(&directory.join(NAME)).and_then(|file| file.len_bytes());
+        assert!(92 << 10 <= kept().expect("it exists"), "{:?}", kept());
+        disk.fill(8 << 20);
+        assert!(grow(&disk, directory, 1 << 20).expect("there is room"));
+        assert_eq!(kept().expect("it exists"), 1 << 20);
+    }
+}
