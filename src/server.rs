@@ -19,6 +19,7 @@ use steadfast_raft::net::{Address, TcpNet};
 use steadfast_raft::node::{Node, NodeConfig, Seams};
 use steadfast_raft::runtime::{Threads, spawn, with_seed};
 use steadfast_raft::snapshot::SledSnapshots;
+use steadfast_raft::transport::exchange::Ports;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::Instant;
@@ -159,6 +160,8 @@ async fn serve(
             return Ok(());
         }
     };
+    let redis_cluster_port = redis_cluster.as_ref().map(|(_, address)| address.port());
+    node.announce_ports(Ports { http: http.port(), redis_cluster: redis_cluster_port });
     let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
     let (files, redis_files) = files.map(|files| share_files(files, redis_ports)).unzip();
     tls.iter().for_each(Tls::keep_fresh);
@@ -180,7 +183,7 @@ async fn serve(
     }
     notify_systemd(&NotifyState::Ready);
     tokio::select! {
-        why = node.failed() => bail!("this node has stopped after a fatal error: {why}"),
+        why = node.failed() => return ended(&node, &why),
         why = server.failed() => bail!("the HTTP listener failed: {why}"),
         () = any_failed(&mut redis) => bail!("the Redis listener failed"),
         name = stop.next() => tracing::info!("{name}: stopping"),
@@ -191,6 +194,16 @@ async fn serve(
         name = stop.next() => bail!("{name} again: stopped at once, without \
              transferring leadership"),
     }
+}
+
+/// Reports why a node has stopped by itself. A removal is a success, so that service managers do
+/// not restart the node.
+fn ended(node: &Node, why: &str) -> anyhow::Result<()> {
+    if !node.is_removed() {
+        bail!("this node has stopped after a fatal error: {why}");
+    }
+    tracing::info!("stopped: {why}");
+    Ok(())
 }
 
 fn open_audit_log(config: &Config) -> anyhow::Result<Audit> {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use steadfast_cli::api::routing::Routing;
 
 use crate::eventually;
 use crate::harness::{Cluster, SMALL, STEADY};
-use crate::process::PROGRAM;
+use crate::process::{PROGRAM, free};
 
 /// Shards of these clusters.
 const SHARDS: u32 = 3;
@@ -140,4 +141,71 @@ fn any_number_of_keys_is_stored_read_and_deleted() {
         done(&cluster, &["del", "handle"], b"");
     }
     done(&cluster, &["cluster", "wait"], b"");
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// Restarts a node with more flags.
+fn restart(cluster: &mut Cluster, node: usize, flags: &[&str]) {
+    cluster.nodes[node].stop();
+    cluster.nodes[node].start_with(flags);
+    cluster.wait_ready();
+}
+
+/// Waits until `cluster status`, which still succeeds, and the first node's log have these words.
+#[track_caller]
+fn warns(cluster: &Cluster, words: &str) {
+    eventually(words, || {
+        let status = text(&done(cluster, &["cluster", "status"], b""));
+        (status.contains(words) && cluster.nodes[0].said().contains(words)).then_some(())
+    });
+}
+
+/// Returns CSV with 3 MB of values.
+fn more_than_fits() -> Vec<u8> {
+    (0..300).flat_map(|n| format!("k{n},{}\n", "v".repeat(10_000)).into_bytes()).collect()
+}
+
+#[test]
+fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
+    let cluster = Cluster::found(&format!("{STEADY}memory_max = \"2MiB\"\n"));
+    let refused = run(&cluster, &["import", "-"], &more_than_fits());
+    assert!(!refused.status.success(), "{}", text(&refused));
+    warns(&cluster, "memory is full on n");
+
+    done(&cluster, &["cluster", "eviction", "lru"], b"");
+    let imported = text(&done(&cluster, &["import", "-"], &more_than_fits()));
+    assert!(imported.contains("keys were evicted during a recent import"), "{imported}");
+    warns(&cluster, "keys were evicted during a recent import");
+    eventually("eviction has made room", || {
+        (!text(&done(&cluster, &["cluster", "status"], b"")).contains("is full")).then_some(())
+    });
+}
+
+#[test]
+fn status_and_log_warn_of_settings_that_differ_or_lack() {
+    let mut cluster = Cluster::found(SMALL);
+    done(&cluster, &["import", "-"], &more_than_fits());
+    let set = text(&done(&cluster, &["cluster", "eviction", "lru"], b""));
+    assert!(set.contains("warning: no memory limit is set"), "{set}");
+    warns(&cluster, "no memory limit is set on n1, n2, n3");
+
+    restart(&mut cluster, 2, &["--memory-max", "2MiB", "--redis-cluster", &free().to_string()]);
+    warns(&cluster, "memory is lower on n3 (memory_max = 2.0MiB)");
+    warns(&cluster, "redirected to a port that is not open on n1, n2");
+}
+
+#[test]
+fn wait_ends_although_an_advertised_address_is_silent() {
+    let mut cluster = Cluster::found(SMALL);
+    // It takes connections and never answers.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = silent.local_addr().expect("it is bound").to_string();
+    restart(&mut cluster, 2, &["--advertise-http", &address]);
+    let reachable = cluster.nodes[0].http.to_string();
+    let waited =
+        run(&cluster, &["cluster", "wait", "--timeout", "25s", "--endpoint", &reachable], b"");
+    assert!(waited.status.success(), "{}", text(&waited));
 }

@@ -352,8 +352,11 @@ impl Changing {
     fn renew(&mut self, at: usize) {
         let node = &mut self.cluster.nodes[at];
         if node.runs() {
-            node.ends_saying(&["was removed from the cluster"]);
+            ends_as_removed(node);
         }
+        // As a service manager or an operator may.
+        node.start();
+        ends_as_removed(node);
         std::fs::remove_dir_all(&node.data).expect("it has a directory");
         node.start();
         eventually("the new node lives", || node.answers("/livez").then_some(()));
@@ -435,4 +438,12 @@ fn a_change_comes_to_its_end_whoever_is_killed_in_its_middle() {
     // The rules are checked on members: a node without a cluster has no keys.
     cluster.nodes.retain(|node| node.answers("/readyz"));
     load.finish(&cluster);
+}
+
+/// Checks that a node ends because it was removed, and without an error.
+#[track_caller]
+fn ends_as_removed(node: &mut Process) {
+    let (ended, said) = (node.wait_exit(OPERATION_MAX), node.said());
+    assert!(ended.success() && said.contains("was removed from the cluster"), "{ended}: {said}");
+    assert!(!said.contains("must stop"), "{said}");
 }

@@ -1,5 +1,7 @@
 //! Cluster bootstrap and status.
 
+use std::fmt;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +100,40 @@ pub struct ClusterView {
     pub nodes: Vec<NodeView>,
     /// The shards with a replica on this node, by id.
     pub shards: Vec<ShardView>,
+    /// What an operator should fix, although all nodes may be ready. The most urgent is first.
+    #[serde(default)]
+    pub warnings: Vec<Warning>,
+}
+
+/// A condition that costs writes or data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Warning {
+    /// Its kind: `memory-full`, `import-evicted`, `uneven-memory`, `no-memory-limit` or
+    /// `redis-cluster-port`. Later releases may add others.
+    pub code: String,
+    /// The nodes that cause it.
+    pub nodes: Vec<u32>,
+    /// What is wrong, and its effect.
+    pub what: String,
+    /// What to do.
+    pub next: String,
+}
+
+impl Warning {
+    /// The code for nodes that refuse writes for lack of memory.
+    pub const MEMORY_FULL: &str = "memory-full";
+    /// The code for keys that were evicted during an import.
+    pub const IMPORT_EVICTED: &str = "import-evicted";
+    /// The code for a node with little memory that makes all replicas evict.
+    pub const UNEVEN_MEMORY: &str = "uneven-memory";
+    /// The code for an eviction policy without a limit to enforce.
+    pub const NO_MEMORY_LIMIT: &str = "no-memory-limit";
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "warning: {}\n    fix: {}", self.what, self.next)
+    }
 }
 
 /// One node's view of a node.
@@ -117,6 +153,9 @@ pub struct NodeView {
     /// Why it is unreachable, if the last connection attempt failed.
     #[serde(default)]
     pub unreachable: Option<Unreachable>,
+    /// Why it is not ready, by its last report. Nodes before release 0.3 do not report that.
+    #[serde(default)]
+    pub unready: Option<String>,
 }
 
 /// How long a heartbeat counts as recent. Nodes exchange one every second.

@@ -9,7 +9,7 @@ use super::{Call, Client, ClientError};
 use crate::api::cache::{CacheView, Rank, TopKeys};
 use crate::api::cluster::{
     ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView,
-    SnapshotAnswer, TransferAnswer, TransferRequest, Version,
+    SnapshotAnswer, TransferAnswer, TransferRequest, Version, Warning,
 };
 use crate::api::problem::code;
 
@@ -141,10 +141,18 @@ impl Client {
 
     /// Returns the cluster that the endpoints belong to, in hexadecimal, if they belong to one.
     pub async fn cluster_id(&self) -> Result<Option<String>, ClientError> {
+        Ok(self.any_view().await?.cluster)
+    }
+
+    /// Returns what an operator should fix, as the first node that answers knows it.
+    pub async fn warnings(&self) -> Result<Vec<Warning>, ClientError> {
+        Ok(self.any_view().await?.warnings)
+    }
+
+    async fn any_view(&self) -> Result<ClusterView, ClientError> {
         let call =
             Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/cluster".to_owned()) };
-        let view: ClusterView = self.send(call).await?.json(false)?;
-        Ok(view.cluster)
+        self.send(call).await?.json(false)
     }
 
     /// Returns the hash of the state of the replica that the node at `endpoint` keeps.

@@ -85,13 +85,15 @@ impl CacheReport {
         let ratio = self.hit_ratio.map_or("no reads yet".to_owned(), |ratio| {
             format!("{} of {} reads", percent(ratio), self.hits + self.misses)
         });
-        let full = self.fullest.map(|part| format!("; the fullest node is at {}", percent(part)));
+        let full = self.fullest.map_or("no node has a memory limit".to_owned(), |part| {
+            format!("the fullest node is at {}", percent(part))
+        });
         let quotas =
             if self.namespaces.is_empty() { "" } else { " and the policies of namespaces" };
         let rows = [
             ("hits", ratio),
             ("keys", self.keys.to_string()),
-            ("data", format!("{:.1} MiB{}", self.bytes as f64 / MIB, full.unwrap_or_default())),
+            ("data", format!("{:.1} MiB; {full}", self.bytes as f64 / MIB)),
             ("evicted", format!("{} by {}{quotas}", self.evicted, self.policy)),
             ("expired", self.expired.to_string()),
         ];

@@ -18,8 +18,8 @@ const COLUMNS_MIN: usize = 3;
 /// Prints the verdict in one line.
 pub(super) fn headline(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
     let colour = match report.verdict {
-        Verdict::Healthy => "32",
-        Verdict::Degraded | Verdict::NotFounded => "33",
+        Verdict::Healthy if report.warnings.is_empty() => "32",
+        Verdict::Healthy | Verdict::Degraded | Verdict::NotFounded => "33",
         Verdict::Unavailable | Verdict::Mixed | Verdict::Unreachable => "31",
     };
     writeln!(out, "{}", style.paint(colour, &report.headline()))
@@ -28,6 +28,10 @@ pub(super) fn headline(report: &Report, style: Style, out: &mut dyn Write) -> io
 /// Prints the verdict, the nodes and the shards.
 pub(super) fn status(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
     headline(report, style, out)?;
+    for warning in &report.warnings {
+        let [what, next] = [&warning.what, &warning.next].map(|it| visible::line(it.as_bytes()));
+        writeln!(out, "\n {} {what}\n     fix: {next}", style.paint("33", "warning:"))?;
+    }
     if !report.notices.is_empty() {
         write!(out, "\n{}", notices(&report.notices, style))?;
     }
@@ -266,6 +270,9 @@ fn node_row(node: &NodeDetails) -> Vec<String> {
     vec![
         format!("n{}", node.view.id),
         match phase_name(node.view.state, node.leads == Some(0)) {
+            phase if node.view.is_heard() && node.view.unready.is_some() => {
+                format!("{phase}, not ready")
+            }
             phase if node.view.is_heard() => phase.to_owned(),
             "active" => "down".to_owned(),
             phase => format!("{phase}, down"),

@@ -68,7 +68,7 @@ pub use commands::{call, cursors, views, walk};
 pub use directory::{identity, peer_memory, stopped};
 pub use membership::{changes, progress};
 pub use replicas::snapshot;
-pub use status::cache;
+pub use status::{cache, health, warnings};
 
 /// The version of this program.
 const BUILD: &str = env!("CARGO_PKG_VERSION");

@@ -39,6 +39,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the active rate lasts after the last stale read.
 const INTEREST: Duration = Duration::from_secs(3);
+/// Several idle intervals, so that neither a lost refresh nor a burst of writes makes a replica lag. A time, because a
+/// count of entries says little: one holds between a few bytes and a megabyte.
+const CAUGHT_UP_STALENESS_MAX: Duration = Duration::from_secs(5);
 
 /// A replica's known bound on its own staleness.
 #[derive(Debug)]
@@ -135,6 +138,12 @@ impl Shard {
         drop(timeout_at(deadline, self.inner.freshness.refreshed()).await);
         let answer = self.if_fresh(&look, max).await?;
         answer.ok_or_else(|| ReadFailure::TooStale(self.inner.freshness.staleness()))
+    }
+
+    /// Whether the replica has applied all that its leader had committed [`CAUGHT_UP_STALENESS_MAX`] ago, or at any
+    /// time since. Never before the leader has confirmed its state once since the start.
+    pub fn is_caught_up(&self) -> bool {
+        self.inner.freshness.staleness().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
     }
 
     /// Returns the replica's recent events, unless it has halted or fallen behind its leader.

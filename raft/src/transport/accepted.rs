@@ -378,7 +378,10 @@ impl InboundConnection<'_> {
         let exchange = Exchange::decode(body)?;
         let taken = (self.inner.callbacks.take_exchange)(self.about.node, &exchange);
         taken.map_err(End::Closing)?;
-        Ok((self.inner.callbacks.make_exchange)().encode())
+        let mut own = (self.inner.callbacks.make_exchange)();
+        // In the version of the request, which the peer certainly reads.
+        own.health.take_if(|_| exchange.health.is_none());
+        Ok(own.encode())
     }
 
     /// Queues a response, and any others that are ready.

@@ -302,8 +302,9 @@ impl OutboundConnection<'_> {
     }
 
     fn ask_exchange(&mut self) {
-        let body = (self.inner.callbacks.make_exchange)().encode();
-        let asked = self.link.request(Kind::Exchange, GroupId::default(), body);
+        let mut own = (self.inner.callbacks.make_exchange)();
+        own.health.take_if(|_| !self.known.reports_health());
+        let asked = self.link.request(Kind::Exchange, GroupId::default(), own.encode());
         (self.exchange, self.exchange_asked) = (asked.ok(), Instant::now());
         // The response is ignored: the peer may not know this kind of request.
         let seen = exchange::encode_addresses(&self.inner.sightings(self.known.node));

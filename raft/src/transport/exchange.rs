@@ -1,6 +1,8 @@
 //! The status that two nodes exchange once a second: identity, durable log position, time, the health of disks and
 //! replicas, and the inputs of leader balancing.
 //!
+//! Version 4 is version 3 followed by [`Health`]. It is sent only to peers that run release 0.3 or later.
+//!
 //! # Addresses
 //!
 //! Once a second a node also gossips the addresses that its peers advertise.
@@ -20,12 +22,16 @@
 use bytes::{Bytes, BytesMut};
 
 use super::boots::Start;
-use crate::codec::{Decode, DecodeError, Encode, Format, List, NODES, Sink, Source, layout};
+use crate::codec::{
+    Decode, DecodeError, Encode, Format, List, NODES, Optional, Sink, Source, TruncatedText, layout,
+};
 use crate::limits;
 use crate::net::Address;
 use crate::types::{Boot, GroupId, LogTime, NodeId, ReplicaId, Role, Sequence};
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
+/// The version of releases 0.1 and 0.2.
+const VERSION_WITHOUT_HEALTH: u8 = 3;
 /// Most replicas of a node: one of each shard.
 const REPLICAS_MAX: usize = limits::SHARDS_MAX as usize + 1;
 
@@ -50,6 +56,49 @@ pub struct Exchange {
     pub standing: Eligibility,
     /// The recent leadership transfers that it knows of, from the last minutes.
     pub moves: Vec<LeaderTransfer>,
+    /// Its health. `None`: one of the two nodes runs a release before 0.3.
+    pub health: Option<Health>,
+}
+
+/// What a node reports so that its peers can speak for it in their status.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    /// Why it is not ready, if it is not.
+    pub unready: Option<String>,
+    /// Accounted bytes of all its replicas.
+    pub memory_bytes: u64,
+    /// The limit on those, if any.
+    pub memory_bytes_max: Option<u64>,
+    /// Whether it refuses writes that add data.
+    pub is_memory_full: bool,
+    /// Keys that its replicas have recently evicted while it served an import.
+    pub import_evicted_keys: u64,
+    /// Where it serves clients, once it does.
+    pub ports: Option<Ports>,
+}
+
+/// The ports that clients are redirected to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ports {
+    /// For HTTP.
+    pub http: u16,
+    /// For Redis Cluster clients, if it is open.
+    pub redis_cluster: Option<u16>,
+}
+
+/// A field that takes no bytes when it is absent. It must be the last.
+struct Trailing;
+
+impl<T: Encode + Decode> Format<Option<T>> for Trailing {
+    fn put(&self, field: &Option<T>, out: &mut impl Sink) {
+        if let Some(field) = field {
+            field.put(out);
+        }
+    }
+
+    fn get(&self, input: &mut impl Source) -> Result<Option<T>, DecodeError> {
+        input.end().is_err().then(|| input.read()).transpose()
+    }
 }
 
 /// A node's report on one of its replicas.
@@ -122,7 +171,13 @@ layout!(struct Exchange {
     replicas: List::U32(REPLICAS_MAX, "number of replicas"),
     standing,
     moves: List::U32(limits::MOVES_KEPT_MAX, "number of transfers"),
+    health: Trailing,
 });
+layout!(struct Health {
+    unready: Optional(TruncatedText),
+    memory_bytes, memory_bytes_max, is_memory_full, import_evicted_keys, ports,
+});
+layout!(struct Ports { http, redis_cluster });
 layout!(struct ReplicaFacts {
     group, replica, role, leads, log_time, last, applied, bytes, keys,
     behind: List::U32(limits::NODES_MAX, "number of lagging replicas"),
@@ -135,12 +190,22 @@ layout!(struct SeenAddress { node, boot, address });
 impl Exchange {
     /// Returns the bytes.
     pub fn encode(&self) -> Bytes {
-        (VERSION, self).to_bytes()
+        (self.version(), self).to_bytes()
     }
 
     /// Reads what [`Exchange::encode`] returned.
     pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
-        Self::from_versioned(body, VERSION, "an exchange")
+        let is_old = body.first() == Some(&VERSION_WITHOUT_HEALTH);
+        let version = if is_old { VERSION_WITHOUT_HEALTH } else { VERSION };
+        let exchange = Self::from_versioned(body, version, "an exchange")?;
+        if exchange.version() != version {
+            return Err(DecodeError::invalid("an exchange's length does not fit its version"));
+        }
+        Ok(exchange)
+    }
+
+    fn version(&self) -> u8 {
+        if self.health.is_some() { VERSION } else { VERSION_WITHOUT_HEALTH }
     }
 }
 

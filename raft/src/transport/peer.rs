@@ -20,7 +20,7 @@ use super::link::{Link, NotSent, Waiting};
 use crate::limits::ROUND_TRIPS_KEPT;
 use crate::net::Address;
 use crate::runtime::{self, Task, watch};
-use crate::types::{Boot, GroupId, NodeId};
+use crate::types::{Boot, GroupId, NodeId, Release};
 
 /// Another node of the cluster. Cheap to clone; all clones are one peer.
 #[derive(Clone)]
@@ -148,6 +148,12 @@ impl PeerState {
         }
     }
 
+    /// Whether its release has [`Health`](super::exchange::Health) in exchanges.
+    pub(super) fn reports_health(&self) -> bool {
+        let release = self.addresses().announced.as_ref().and_then(|it| Release::of(&it.build));
+        Some(Release::V0_3) <= release
+    }
+
     pub(super) fn list(&self, address: Address) {
         self.addresses().listed = address;
     }
@@ -261,6 +267,11 @@ impl Peer {
     /// Returns what it has advertised, if anything.
     pub fn announced(&self) -> Option<Announced> {
         self.known.addresses().announced.clone()
+    }
+
+    /// Whether its release tells peers of its health.
+    pub fn reports_health(&self) -> bool {
+        self.known.reports_health()
     }
 
     /// Returns the address that the cluster's list has for it.

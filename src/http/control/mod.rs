@@ -90,12 +90,15 @@ pub(super) fn routing(app: &App) -> Handled {
 
 pub(super) fn cluster(app: &App) -> Handled {
     let certificate_days = app.tls.as_ref().map(Tls::days_left);
-    let view = view::of_status(&app.node.status(), app.node.unready(), certificate_days);
+    let node = &app.node;
+    let view =
+        view::of_status(&node.status(), &node.conditions(), node.unready(), certificate_days);
     Ok(json(StatusCode::OK, &view))
 }
 
 pub(super) fn nodes(app: &App) -> Handled {
-    Ok(json(StatusCode::OK, &view::of_nodes(&app.node.status(), &app.node.facts())))
+    let node = &app.node;
+    Ok(json(StatusCode::OK, &view::of_nodes(&node.status(), &node.facts(), &node.conditions())))
 }
 
 pub(super) fn shards(app: &App) -> Handled {

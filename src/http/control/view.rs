@@ -5,6 +5,8 @@ use steadfast_raft::node::api::{
     InitAnswer, NodeFacts, NodeStatus, Routing, ShardFacts, ShardHash, ShardRoute, ShardStatus,
     Status,
 };
+use steadfast_raft::node::health::Conditions;
+use steadfast_raft::node::warnings::Warning;
 use steadfast_raft::state::meta::NodePhase;
 use steadfast_raft::transport::exchange::ReplicaFacts;
 use steadfast_raft::types::{LogPosition, NodeId, Role};
@@ -12,6 +14,7 @@ use steadfast_raft::types::{LogPosition, NodeId, Role};
 /// Converts a node's status.
 pub(super) fn of_status(
     status: &Status,
+    conditions: &Conditions,
     unready: Option<String>,
     certificate_days: Option<u64>,
 ) -> wire::ClusterView {
@@ -25,13 +28,27 @@ pub(super) fn of_status(
         age_ms: 0,
         map_version: status.map.0,
         paused: status.paused,
-        nodes: status.nodes.iter().map(of_node).collect(),
+        nodes: status.nodes.iter().map(|node| of_node(node, conditions)).collect(),
         shards: status.shards.iter().map(of_shard).collect(),
+        warnings: conditions.warnings.iter().map(of_warning).collect(),
+    }
+}
+
+fn of_warning(warning: &Warning) -> wire::Warning {
+    wire::Warning {
+        code: warning.code.to_owned(),
+        nodes: warning.nodes.iter().map(|NodeId(node)| *node).collect(),
+        what: warning.what.clone(),
+        next: warning.next.clone(),
     }
 }
 
 /// Returns what a node knows of all nodes. One that came or went between `status` and `facts` is left out.
-pub(super) fn of_nodes(status: &Status, facts: &[NodeFacts]) -> wire::NodesView {
+pub(super) fn of_nodes(
+    status: &Status,
+    facts: &[NodeFacts],
+    conditions: &Conditions,
+) -> wire::NodesView {
     let both = status
         .nodes
         .iter()
@@ -40,7 +57,7 @@ pub(super) fn of_nodes(status: &Status, facts: &[NodeFacts]) -> wire::NodesView 
         cluster: status.member.map(|(cluster, _)| cluster.to_string()),
         node: status.member.map(|(_, node)| node.0),
         age_ms: 0,
-        nodes: both.map(|(status, facts)| of_facts(status, facts)).collect(),
+        nodes: both.map(|(status, facts)| of_facts(status, facts, conditions)).collect(),
     }
 }
 
@@ -81,7 +98,7 @@ pub(super) fn of_hash(hash: ShardHash) -> wire::ShardHash {
     }
 }
 
-fn of_node(node: &NodeStatus) -> wire::NodeView {
+fn of_node(node: &NodeStatus, conditions: &Conditions) -> wire::NodeView {
     wire::NodeView {
         id: node.node.0,
         state: match node.phase {
@@ -97,10 +114,11 @@ fn of_node(node: &NodeStatus) -> wire::NodeView {
             for_ms: unreachable.for_ms,
             why: unreachable.why.clone(),
         }),
+        unready: conditions.unready.get(&node.node).cloned(),
     }
 }
 
-fn of_facts(status: &NodeStatus, facts: &NodeFacts) -> wire::NodeDetails {
+fn of_facts(status: &NodeStatus, facts: &NodeFacts, conditions: &Conditions) -> wire::NodeDetails {
     let told = facts.told_ms_ago.is_some();
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let count = |leads: bool| {
@@ -108,7 +126,7 @@ fn of_facts(status: &NodeStatus, facts: &NodeFacts) -> wire::NodeDetails {
     };
     let has_disk = facts.disk_total_bytes != 0;
     wire::NodeDetails {
-        view: of_node(status),
+        view: of_node(status, conditions),
         zone: text(&facts.zone),
         version: text(&facts.build),
         told_ms_ago: facts.told_ms_ago,
@@ -219,7 +237,13 @@ mod tests {
                 confirmed_ms_ago: None,
             }],
         };
-        let json = serde_json::to_value(of_status(&status, None, Some(364))).expect("JSON");
+        let (what, next) = ("full".to_owned(), "delete".to_owned());
+        let conditions = Conditions {
+            unready: [(NodeId(2), "behind".to_owned())].into(),
+            warnings: vec![Warning { code: "memory-full", nodes: vec![NodeId(2)], what, next }],
+        };
+        let view = of_status(&status, &conditions, None, Some(364));
+        let json = serde_json::to_value(view).expect("JSON");
         let expected = serde_json::json!({
             "cluster": "00000000000000000000000000000abc",
             "node": 1,
@@ -232,8 +256,9 @@ mod tests {
             "paused": true,
             "nodes": [{
                 "id": 2, "state": "draining", "peer": "b:7401", "http": null, "heard_ms_ago": 12,
-                "unreachable": null,
+                "unreachable": null, "unready": "behind",
             }],
+            "warnings": [{ "code": "memory-full", "nodes": [2], "what": "full", "next": "delete" }],
             "shards": [{
                 "id": 1, "role": "follower", "leader": 2, "term": "5.2", "voters": [1, 2],
                 "last": { "index": 7, "term": "5.2" }, "applied": { "index": 6, "term": "5.2" },
@@ -313,19 +338,20 @@ mod tests {
             replicas: Vec::new(),
             lag_entries: None,
         };
-        let json = serde_json::to_value(of_nodes(&status, &[told.clone(), untold.clone()]));
+        let conditions = Conditions::default();
+        let json = serde_json::to_value(of_nodes(&status, &[told.clone(), untold], &conditions));
         let expected = serde_json::json!({
             "cluster": "00000000000000000000000000000abc", "node": 1, "age_ms": 0,
             "nodes": [{
                 "id": 2, "peer": "b:7401", "http": "http://b:7301", "heard_ms_ago": 12,
                 "unreachable": null, "state": "draining", "zone": "east", "version": "0.1.0",
                 "told_ms_ago": 700, "replicas": 2, "leads": 1, "lag_entries": 5, "data_bytes": 198,
-                "disk_free_bytes": 40, "disk_total_bytes": 100,
+                "disk_free_bytes": 40, "disk_total_bytes": 100, "unready": null,
             }, {
                 "id": 3, "peer": "b:7401", "http": null, "heard_ms_ago": null,
                 "unreachable": null, "state": "joining", "zone": null, "version": null,
                 "told_ms_ago": null, "replicas": null, "leads": null, "lag_entries": null,
-                "data_bytes": null, "disk_free_bytes": null, "disk_total_bytes": null,
+                "data_bytes": null, "disk_free_bytes": null, "disk_total_bytes": null, "unready": null,
             }],
         });
         assert_eq!(json.expect("JSON"), expected);
@@ -334,7 +360,7 @@ mod tests {
         let unreachable = Some(Unreachable { for_ms: 5, why: "connection refused".to_owned() });
         let dead = NodeStatus { unreachable, ..status.nodes[0].clone() };
         for (status, told) in [(&status.nodes[0], &silent), (&dead, &told)] {
-            let view = of_facts(status, told);
+            let view = of_facts(status, told, &conditions);
             assert_eq!((view.replicas, view.leads), (Some(2), None));
         }
     }

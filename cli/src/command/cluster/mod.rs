@@ -6,9 +6,9 @@ use tokio::time::{Instant, sleep};
 
 use self::report::Verdict;
 use self::survey::survey;
-use super::CommandError;
 use super::node::follow;
-use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT};
+use super::{CommandError, say};
+use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
 use crate::api::membership::State;
 use crate::client::{Client, ClientError};
 use crate::output::Output;
@@ -62,11 +62,11 @@ impl Cluster {
     /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         match self {
-            Self::Init(command) => command.run(client).await,
+            Self::Init(command) => command.run(client, quiet).await,
             Self::Status(command) => Ok(command.run(client).await?),
             Self::Topology(command) => Ok(command.run(client).await?),
             Self::History(command) => command.run(client, quiet).await,
-            Self::Eviction(command) => command.run(client).await,
+            Self::Eviction(command) => command.run(client, quiet).await,
             Self::Wait(command) => Ok(command.run(client).await?),
         }
     }
@@ -85,7 +85,7 @@ Examples:
 lfu evicts the least frequently used keys, lru the least recently used, random any, and ttl those
 closest to expiry. The volatile policies evict only keys with a TTL.
 
-A node without memory_max never evicts.";
+Nothing is evicted unless the nodes have a limit: see --memory-limit in `steadfast start --help`.";
 
 /// Shows or changes which keys go.
 #[derive(Clone, Debug, clap::Args)]
@@ -97,13 +97,29 @@ pub struct Eviction {
 
 impl Eviction {
     /// Runs the command.
-    pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+    pub(in crate::command) async fn run(
+        self,
+        client: &Client,
+        quiet: bool,
+    ) -> Result<Output, CommandError> {
         let eviction = match self.policy {
             Some(policy) => client.set_eviction(&policy).await?,
             None => client.eviction().await?,
         };
+        if !quiet {
+            warn_of_limits(client).await;
+        }
         Ok(Output::Eviction(eviction))
     }
+}
+
+/// Prints the warnings about memory limits that do not suit the eviction policy.
+async fn warn_of_limits(client: &Client) {
+    // The command has succeeded, whether or not a node answers this.
+    let warnings = client.warnings().await.unwrap_or_default();
+    let is_of_limits =
+        |it: &&Warning| [Warning::NO_MEMORY_LIMIT, Warning::UNEVEN_MEMORY].contains(&&*it.code);
+    warnings.iter().filter(is_of_limits).for_each(|warning| say(&warning.to_string()));
 }
 
 /// The long help text.
@@ -199,12 +215,19 @@ pub struct Init {
 
 impl Init {
     /// Runs the command.
-    pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+    pub(in crate::command) async fn run(
+        self,
+        client: &Client,
+        quiet: bool,
+    ) -> Result<Output, CommandError> {
         let Self { nodes, shards, replicas, eviction } = self;
         let count = nodes.len();
         let answer = client.init(&InitRequest { nodes, shards, replicas }).await?;
         if let Some(policy) = eviction {
             client.set_eviction(&policy).await?;
+            if !quiet {
+                warn_of_limits(client).await;
+            }
         }
         Ok(Output::Founded { answer, count })
     }
@@ -212,7 +235,8 @@ impl Init {
 
 /// The long help text.
 const STATUS_HELP: &str = "\
-Shows a one-line health summary; then running operations, drains and pauses; then nodes and shards.
+Shows a one-line health summary; then warnings, running operations, drains and pauses; then nodes and
+shards.
 
 Examples:
   steadfast cluster status
@@ -220,7 +244,8 @@ Examples:
   steadfast cluster status -q > /dev/null || page-someone
 
 Queries every endpoint, and every node they list, for its local view, so it works with nodes down
-and without a quorum. Exits with 10 unless the cluster is healthy.";
+and without a quorum. A node counts only once its replicas have caught up. Exits with 10 unless the
+cluster is healthy; warnings do not change that.";
 
 /// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
 const HANDOVER_MAX: Duration = Duration::from_millis(500);

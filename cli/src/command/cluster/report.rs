@@ -5,6 +5,10 @@
 //! responding node, that it leads and was just confirmed by a quorum. Followers do not count,
 //! because they keep naming a dead leader for a while.
 //!
+//! A node is *well* if it is also ready, which includes that its replicas have caught up. Only such
+//! nodes count towards the failures that the cluster can bear. Warnings do not change the verdict:
+//! fixing them takes rolling restarts, which wait for `healthy`.
+//!
 //! Notices list running operations and standing settings such as drains, which are not faults but
 //! are easily forgotten.
 
@@ -15,6 +19,7 @@ use serde::Serialize;
 
 use crate::api::cluster::{
     ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardView, ShardsView,
+    Warning,
 };
 use crate::api::membership::{Kind, Operation, State};
 use crate::output::membership::{remaining, sentence};
@@ -44,6 +49,8 @@ pub struct Report {
     pub cluster: Option<String>,
     /// How many more nodes may go down before a shard loses its majority.
     pub can_lose: usize,
+    /// What an operator should fix, the most urgent first.
+    pub warnings: Vec<Warning>,
     /// Running operations and standing settings.
     pub notices: Vec<Notice>,
     /// Its nodes, by id.
@@ -63,9 +70,9 @@ pub struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// Every node is up and every shard is led.
+    /// Every node is up and ready, and every shard is led.
     Healthy,
-    /// Every shard is led, but something is down, so fault tolerance is reduced.
+    /// Every shard is led, but something is down or catching up, so fault tolerance is reduced.
     Degraded,
     /// Some shard is not led: it does not serve its keys.
     Unavailable,
@@ -201,7 +208,19 @@ impl Report {
         let notices = all(&nodes, paused, &[]);
         let newest = Some(newest).filter(|_| !clusters.is_empty());
         let cluster = clusters.first().cloned();
-        Self { verdict, cluster, can_lose, notices, nodes, shards, silent, paused, newest }
+        let warnings = warnings(&views);
+        Self {
+            verdict,
+            cluster,
+            can_lose,
+            warnings,
+            notices,
+            nodes,
+            shards,
+            silent,
+            paused,
+            newest,
+        }
     }
 
     /// Adds the reasons and progress of recent operations, given oldest first.
@@ -229,9 +248,11 @@ impl Report {
             1 => "can lose 1 more node".to_owned(),
             many => format!("can lose {many} more nodes"),
         };
+        let is_full = self.warnings.iter().any(|warning| warning.code == Warning::MEMORY_FULL);
+        let full = if is_full { "; memory is full" } else { "" };
         match self.verdict {
-            Verdict::Healthy => format!("healthy: {counts}, {lose}"),
-            Verdict::Degraded => format!("degraded: {counts}{halted}, {lose}"),
+            Verdict::Healthy => format!("healthy: {counts}, {lose}{full}"),
+            Verdict::Degraded => format!("degraded: {counts}{halted}, {lose}{full}"),
             Verdict::Unavailable => {
                 format!("unavailable: {counts}; a shard without a leader serves no keys")
             }
@@ -273,6 +294,19 @@ fn verdict(nodes: &[Node], shards: &[Shard]) -> Verdict {
     if all_vote && all_well { Verdict::Healthy } else { Verdict::Degraded }
 }
 
+/// Returns one warning of each kind. Views differ by up to a second: the one that names most nodes counts.
+fn warnings(views: &[ClusterView]) -> Vec<Warning> {
+    let mut merged: Vec<Warning> = Vec::new();
+    for warning in views.iter().flat_map(|view| &view.warnings) {
+        match merged.iter_mut().find(|known| known.code == warning.code) {
+            Some(known) if known.nodes.len() < warning.nodes.len() => known.clone_from(warning),
+            Some(_) => {}
+            None => merged.push(warning.clone()),
+        }
+    }
+    merged
+}
+
 /// Puts together what is known of each node.
 fn nodes(views: &[ClusterView]) -> Vec<Node> {
     let mut nodes: BTreeMap<u32, Node> = BTreeMap::new();
@@ -305,9 +339,14 @@ fn nodes(views: &[ClusterView]) -> Vec<Node> {
         node.age_ms = own.map(|view| view.age_ms).or(heard_ms_ago);
         node.version = own.map(|view| view.version.clone());
         node.certificate_days = own.and_then(|view| view.certificate_days);
-        let amiss = own.is_some_and(|view| view.stopping || view.unready.is_some());
+        let mut in_contact = seen.iter().filter(|(_, seen)| seen.is_heard());
+        let unready = match own {
+            Some(view) => view.unready.as_deref(),
+            None => in_contact.find_map(|(_, seen)| seen.unready.as_deref()),
+        };
+        let amiss = own.is_some_and(|view| view.stopping) || unready.is_some();
         node.well = node.up && !amiss && unreachable.is_none();
-        node.state = state(own, node.up, heard_ms_ago);
+        node.state = state(own, unready, node.up, heard_ms_ago);
         if let Some(why) = unreachable {
             node.state = format!("{}; {why}", node.state);
         }
@@ -326,18 +365,22 @@ fn unreachable_by(node: u32, seen: &NodeView) -> Option<String> {
 }
 
 /// Returns what a node says of itself, or what its peers last heard.
-fn state(own: Option<&ClusterView>, up: bool, heard_ms_ago: Option<u64>) -> String {
-    match (own, heard_ms_ago) {
-        (Some(view), _) if view.stopping => "stopping".to_owned(),
-        (Some(view), _) => match &view.unready {
-            Some(why) => format!("not ready: {why}"),
-            None => "up".to_owned(),
-        },
-        (None, Some(ms)) if up => {
+fn state(
+    own: Option<&ClusterView>,
+    unready: Option<&str>,
+    up: bool,
+    heard_ms_ago: Option<u64>,
+) -> String {
+    match (own, unready, heard_ms_ago) {
+        (Some(view), ..) if view.stopping => "stopping".to_owned(),
+        (Some(_), Some(why), _) => format!("not ready: {why}"),
+        (Some(_), None, _) => "up".to_owned(),
+        (None, Some(why), _) => format!("not ready: {why}; unreachable from here"),
+        (None, None, Some(ms)) if up => {
             format!("up, seen by peers {ms} ms ago; unreachable from here")
         }
-        (None, Some(ms)) => format!("down: last seen {} s ago", ms / 1_000),
-        (None, None) => "down: never seen".to_owned(),
+        (None, None, Some(ms)) => format!("down: last seen {} s ago", ms / 1_000),
+        (None, None, None) => "down: never seen".to_owned(),
     }
 }
 

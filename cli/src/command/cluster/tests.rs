@@ -1,7 +1,7 @@
 use super::report::{EndpointReport, Report, Verdict};
 use crate::api::cluster::{
     ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardDetails, ShardView,
-    ShardsView, Unreachable,
+    ShardsView, Unreachable, Warning,
 };
 use crate::exit::Exit;
 use crate::output::Output;
@@ -24,6 +24,7 @@ fn view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
         age_ms: 0,
         map_version: 41,
         paused: false,
+        warnings: Vec::new(),
         nodes: (1..=3)
             .map(|id| NodeView {
                 id,
@@ -32,6 +33,7 @@ fn view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
                 http: Some(format!("http://n{id}:7301")),
                 heard_ms_ago: heard(id),
                 unreachable: None,
+                unready: None,
             })
             .collect(),
         shards: vec![ShardView {
@@ -277,4 +279,34 @@ fn status_tells_no_cluster_two_clusters_and_no_answer_apart() {
     let mixed = report(vec![Ok(foreign), Ok(view(1, Role::Leader, &[2, 3]))]);
     assert_eq!(mixed.verdict, Verdict::Mixed);
     assert_eq!(report(vec![Err("refused")]).verdict, Verdict::Unreachable);
+}
+
+#[test]
+fn a_node_that_peers_report_as_catching_up_does_not_count() {
+    let mut leader = view(1, Role::Leader, &[2, 3]);
+    leader.nodes[2].unready = Some("shard s1 is catching up".to_owned());
+    let follower = view(2, Role::Follower, &[1, 3]);
+    let hidden = report(vec![Ok(leader.clone()), Ok(follower.clone()), Err("no route")]);
+    let headline = "degraded: 2/3 nodes, 1/1 shards led, can lose no more nodes";
+    check(&hidden, Verdict::Degraded, headline);
+    assert_eq!(hidden.nodes[2].state, "not ready: shard s1 is catching up; unreachable from here");
+    let own = view(3, Role::Follower, &[1, 2]);
+    let asked = report(vec![Ok(leader), Ok(follower), Ok(own)]);
+    assert_eq!(asked.verdict, Verdict::Healthy, "its own word is newer");
+}
+
+#[test]
+fn warnings_are_listed_once_and_leave_the_verdict_alone() {
+    let full = |nodes: &[u32]| Warning {
+        code: Warning::MEMORY_FULL.to_owned(),
+        nodes: nodes.to_vec(),
+        what: String::new(),
+        next: String::new(),
+    };
+    let mut views = [view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3])];
+    (views[0].warnings, views[1].warnings) = (vec![full(&[1])], vec![full(&[1, 2])]);
+    let report = report(views.map(Ok).into());
+    assert_eq!(report.warnings, [full(&[1, 2])]);
+    let headline = "healthy: 3/3 nodes, 1/1 shards led, can lose 1 more node; memory is full";
+    check(&report, Verdict::Healthy, headline);
 }

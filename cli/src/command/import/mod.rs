@@ -17,6 +17,7 @@ use self::redis::server::Server;
 use self::source::{GZIP, Source, unpacked};
 use super::{CommandError, say, text};
 use crate::api::bulk::{ImportAnswer, Line};
+use crate::api::cluster::Warning;
 use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::data::Data;
@@ -45,7 +46,7 @@ Examples:
   zstdcat all.ndjson.zst | steadfast import -
 
 Existing keys are overwritten unless --if-absent is given. Keys keep their original expiry time, and
-expired keys are skipped.
+expired keys are skipped. A warning says if the cluster evicted keys to make room.
 
 If the Redis server takes writes during the import, each key that exists throughout is imported as
 of some moment, and concurrent changes may be missed. Either stop the writers and import again, or
@@ -206,6 +207,24 @@ impl Import {
         bar: &ProgressBar,
         keeper: &ProgressFile,
     ) -> Result<Output, CommandError> {
+        let evicted_before = eviction_warning(client).await;
+        let imported = self.send_all(client, source, bar, keeper).await?;
+        // Also with --quiet: keys that were reported as imported may be gone.
+        if let Some(evicted) = eviction_warning(client).await
+            && Some(&evicted) != evicted_before.as_ref()
+        {
+            say(&evicted.to_string());
+        }
+        Ok(imported)
+    }
+
+    async fn send_all(
+        &self,
+        client: &Client,
+        source: &mut Source,
+        bar: &ProgressBar,
+        keeper: &ProgressFile,
+    ) -> Result<Output, CommandError> {
         let mut all = ImportAnswer { lines: source.read, ..ImportAnswer::default() };
         loop {
             let (first_line, mut part) = (source.read + 1, Vec::new());
@@ -263,6 +282,11 @@ impl Import {
 /// Returns which cluster the keys go to.
 async fn cluster(client: &Client) -> Result<Option<String>, CommandError> {
     client.cluster_id().await.map_err(|error| CommandError::Import { error, lines: 0 })
+}
+
+/// Returns the warning about keys that recent imports have displaced. If no node answers, the import says so itself.
+async fn eviction_warning(client: &Client) -> Option<Warning> {
+    client.warnings().await.ok()?.into_iter().find(|it| it.code == Warning::IMPORT_EVICTED)
 }
 
 /// Prints the detected format, unless the source declares it.

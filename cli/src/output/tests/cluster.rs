@@ -32,6 +32,7 @@ fn view(node: u32, shards: u32) -> ClusterView {
         http: Some(format!("http://127.0.0.1:730{id}")),
         heard_ms_ago: Some(if id == 3 { 4_200 } else { 0 }),
         unreachable: None,
+        unready: None,
     };
     ClusterView {
         cluster: Some("c1".to_owned()),
@@ -43,6 +44,7 @@ fn view(node: u32, shards: u32) -> ClusterView {
         age_ms: 0,
         map_version: 41,
         paused: false,
+        warnings: Vec::new(),
         nodes: (1..=3).map(seen).collect(),
         shards: (0..shards).map(shard).collect(),
     }
@@ -259,6 +261,7 @@ fn nodes_view() -> NodesView {
                 for_ms: 12_000,
                 why: format!("127.0.0.1:740{id}: {why}"),
             }),
+            unready: None,
         },
         zone: Some("east".to_owned()),
         version: Some("0.1.0".to_owned()),

@@ -1,14 +1,16 @@
 //! What all parts of a node share: configuration, I/O, the data directory, the transport, the
 //! routing table and the background tasks. Every part holds a [`Context`]; it knows none of them.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use self::tasks::Tasks;
 use super::directory::Directory;
 use super::{NodeConfig, Seams};
+use crate::command::eviction::Policy;
 use crate::command::meta::Addresses;
 use crate::limits;
 use crate::net::Address;
@@ -33,12 +35,29 @@ pub(super) struct Context {
     transport: OnceLock<Transport>,
     /// Empty until the map is known.
     table: watch::Sender<Arc<RoutingTable>>,
+    memory_refusal: Mutex<Option<MemoryRefusal>>,
+}
+
+/// The circumstances in which this node last refused a write for lack of memory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemoryRefusal {
+    pub(super) at: Instant,
+    pub(super) state_bytes: u64,
+    pub(super) policy: Policy,
 }
 
 impl Context {
     pub(super) fn new(config: NodeConfig, seams: Seams, directory: Directory) -> Self {
-        let (tasks, transport, table) = Default::default();
-        Self { config, seams, directory: Arc::new(directory), tasks, transport, table }
+        let (tasks, transport, table, memory_refusal) = Default::default();
+        Self {
+            config,
+            seams,
+            directory: Arc::new(directory),
+            tasks,
+            transport,
+            table,
+            memory_refusal,
+        }
     }
 
     /// Returns this node's id, or 0 while it belongs to no cluster. Takes no lock.
@@ -71,6 +90,17 @@ impl Context {
         let mut tables = self.watch_table();
         let unlisted = tables.wait_for(|table| !table.lists(group, replica)).await;
         unlisted.expect("the node keeps the sending end");
+    }
+
+    /// Notes that a write was refused because the replicas hold `state_bytes`.
+    pub(super) fn note_memory_refusal(&self, state_bytes: u64) {
+        let policy = self.table().meta().eviction();
+        let refusal = MemoryRefusal { at: Instant::now(), state_bytes, policy };
+        *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
+    }
+
+    pub(super) fn memory_refusal(&self) -> Option<MemoryRefusal> {
+        *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn own_addresses(&self) -> Addresses {

@@ -10,6 +10,9 @@
 //!
 //! The local replica says who leads. Without one, the shard's nodes are tried in turn.
 //!
+//! A leader whose disk is full refuses a write before it is proposed, and hands over. The write waits
+//! for the next leader, as long as a majority has room.
+//!
 //! A forwarded request is never forwarded again. One whose [`Route`] forbids forwarding waits for a
 //! leader and is told where it is, or reads from a follower ([`crate::shard::read_index`]).
 
@@ -39,6 +42,15 @@ const RETRY_MIN: Duration = Duration::from_millis(1);
 const RETRY_MAX: Duration = Duration::from_millis(50);
 /// Extra wait for a forwarded request: the leader's verdict at the deadline beats a timeout.
 const FORWARD_GRACE: Duration = Duration::from_millis(200);
+/// How long a write waits for a leader with a full disk to hand over: there may be no successor.
+const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The leaders that have refused a write because their disks are full.
+#[derive(Default)]
+struct FullDisks {
+    nodes: Vec<NodeId>,
+    since: Option<Instant>,
+}
 
 /// Where a request goes, as of one attempt.
 pub(crate) struct RouteTarget {
@@ -59,6 +71,7 @@ impl Router {
     ) -> Result<Answer, RequestError> {
         let started = Instant::now();
         let (mut told, mut tries, mut pause) = (None, 0, RETRY_MIN);
+        let mut full = FullDisks::default();
         loop {
             let target = self.target(operation);
             let attempt = match (&target.here, route) {
@@ -80,7 +93,13 @@ impl Router {
                 Err(AttemptError::Failed(RequestError::Unknown(_))) if operation.only_reads() => {
                     None
                 }
-                Err(AttemptError::Failed(error)) => return Err(error),
+                Err(AttemptError::Failed(RequestError::NotApplied(Refusal::DiskFull { node })))
+                    if Instant::now() + RETRY_MAX < deadline
+                        && self.expects_handover(&target, node, &mut full) =>
+                {
+                    None
+                }
+                Err(AttemptError::Failed(error)) => return Err(self.noted(error)),
                 Err(AttemptError::Retry(leader)) => leader,
             };
             let now = Instant::now();
@@ -111,12 +130,40 @@ impl Router {
         };
         match self.here(&shard, operation, deadline).await {
             Ok(answer) => Verdict::Answered(answer),
-            Err(AttemptError::Failed(error)) => Verdict::Failed(error),
+            Err(AttemptError::Failed(error)) => Verdict::Failed(self.noted(error)),
             Err(AttemptError::Retry(_)) => {
                 let leader = shard.leadership().leader.map(ReplicaId::node);
                 Verdict::NotHere { leader: leader.filter(|node| *node != shard.me().node()) }
             }
         }
+    }
+
+    /// Records that the disk of `leader` is full. Returns whether another node may soon take the write.
+    fn expects_handover(&self, target: &RouteTarget, leader: NodeId, full: &mut FullDisks) -> bool {
+        let Some(record) = target.shard.and_then(|shard| target.table.record(shard)) else {
+            return false;
+        };
+        if !full.nodes.contains(&leader) {
+            full.nodes.push(leader);
+        }
+        let has_room = |node: &NodeId| match self.ctx.transport().peer(*node) {
+            _ if full.nodes.contains(node) => false,
+            Some(peer) => peer.is_connected() && !self.leaders.is_full(*node),
+            None => *node == self.ctx.me() && !self.ctx.directory.wal().is_disk_full(),
+        };
+        let with_room = record.replicas.iter().map(|it| it.node()).filter(has_room).count();
+        let waited = full.since.get_or_insert_with(Instant::now).elapsed();
+        record.replicas.len() / 2 < with_room && waited < HANDOVER_WAIT_MAX
+    }
+
+    /// Passes an error on, and records for the status if this node's memory caused it.
+    fn noted(&self, error: RequestError) -> RequestError {
+        if let RequestError::NotApplied(Refusal::MemoryFull { node, .. }) = &error
+            && *node == self.ctx.me()
+        {
+            self.ctx.note_memory_refusal(self.replicas.state_bytes());
+        }
+        error
     }
 
     pub(crate) fn target(&self, operation: &Operation) -> RouteTarget {

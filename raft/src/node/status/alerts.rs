@@ -1,5 +1,5 @@
 //! Log messages for operators, once when a condition begins and once when it ends: a lost peer, a
-//! lost quorum, a full disk. Also warns when a peer's latency is too high for the election timers.
+//! lost quorum, a full disk, a [`Warning`]. Also warns when a peer's latency is too high for the election timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Monitor;
+use super::warnings::Warning;
 use crate::limits::{EXCHANGE_INTERVAL, ROUND_TRIPS_KEPT};
 use crate::shard::Timers;
 use crate::types::{NodeId, ShardId};
@@ -16,6 +17,8 @@ use crate::types::{NodeId, ShardId};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Checks in a row that a peer must miss to count as lost, rather than restarting.
 const MISSES_MIN: u32 = 3;
+/// Checks in a row without a warning until it counts as resolved: memory may be full on and off.
+const RESOLVED_CHECKS_MIN: u32 = 30;
 /// Most shards that are named one by one.
 const NAMED_MAX: usize = 12;
 
@@ -26,6 +29,7 @@ struct Observation {
     /// Who votes in the shards that have a replica here: one set, or two while the members change.
     voters: BTreeMap<ShardId, Vec<Vec<NodeId>>>,
     is_disk_full: bool,
+    warnings: Vec<Warning>,
 }
 
 /// The conditions that were logged and still hold.
@@ -36,6 +40,8 @@ struct Reported {
     /// Shards of which no majority can be reached.
     without_quorum: BTreeSet<ShardId>,
     is_disk_full: bool,
+    /// By code: the nodes that were named, and the checks since the warning last applied.
+    warnings: BTreeMap<&'static str, (BTreeSet<NodeId>, u32)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +52,8 @@ enum Event {
     MajorityBack(Shards),
     DiskFull,
     DiskHasRoom,
+    Warning(Warning),
+    Resolved(&'static str),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +118,24 @@ impl Reported {
             self.is_disk_full = now.is_disk_full;
             events.push(if now.is_disk_full { Event::DiskFull } else { Event::DiskHasRoom });
         }
+        events.extend(self.update_warnings(now.warnings));
+        events
+    }
+
+    /// Returns the warnings that are new or name another node, and those that are resolved.
+    fn update_warnings(&mut self, warnings: Vec<Warning>) -> Vec<Event> {
+        let mut events = Vec::new();
+        self.warnings.values_mut().for_each(|(_, checks)| *checks += 1);
+        for warning in warnings {
+            let (named, checks) = self.warnings.entry(warning.code).or_default();
+            let before = named.len();
+            named.extend(&warning.nodes);
+            *checks = 0;
+            events.extend((before < named.len()).then_some(Event::Warning(warning)));
+        }
+        let resolved =
+            self.warnings.extract_if(.., |_, (_, checks)| RESOLVED_CHECKS_MIN <= *checks);
+        events.extend(resolved.map(|(code, _)| Event::Resolved(code)));
         events
     }
 }
@@ -123,7 +149,8 @@ impl Monitor {
         let voters =
             self.replicas.all().into_iter().map(|shard| (shard.group().shard, shard.voters()));
         let is_disk_full = self.ctx.directory.wal().is_disk_full();
-        Observation { peers: peers.collect(), voters: voters.collect(), is_disk_full }
+        let warnings = self.warnings();
+        Observation { peers: peers.collect(), voters: voters.collect(), is_disk_full, warnings }
     }
 }
 
@@ -142,6 +169,10 @@ impl Event {
                  free some space"
             ),
             Self::DiskHasRoom => tracing::info!("the disk has room again"),
+            Self::Warning(Warning { code, what, next, .. }) => {
+                tracing::warn!(code, "{what}; {next}")
+            }
+            Self::Resolved(code) => tracing::info!(code, "a warning no longer applies"),
         }
     }
 }
@@ -205,7 +236,11 @@ mod tests {
         let peer = |id: u32| (NodeId(id), missing.contains(&id).then(|| "refused".to_owned()));
         let all = [1, 2, 3].map(NodeId).to_vec();
         let voters = [(ShardId(0), vec![all.clone()]), (ShardId(1), vec![all[..2].to_vec()])];
-        Observation { peers: [2, 3].map(peer).into(), voters: voters.into(), is_disk_full: false }
+        Observation {
+            peers: [2, 3].map(peer).into(),
+            voters: voters.into(),
+            ..Observation::default()
+        }
     }
 
     fn shards<const N: usize>(ids: [u32; N]) -> Shards {
@@ -234,6 +269,26 @@ mod tests {
         assert_eq!(reported.update(full()), [Event::DiskFull]);
         assert_eq!(reported.update(full()), []);
         assert_eq!(reported.update(observation(&[])), [Event::DiskHasRoom]);
+    }
+
+    #[test]
+    fn a_warning_that_comes_and_goes_is_logged_once() {
+        let full = |nodes: &[u32]| Warning {
+            code: "memory-full",
+            nodes: nodes.iter().copied().map(NodeId).collect(),
+            what: String::new(),
+            next: String::new(),
+        };
+        let mut reported = Reported::default();
+        let mut checks = |warnings: &[Warning], count: u32| {
+            (0..count).flat_map(|_| reported.update_warnings(warnings.to_vec())).collect::<Vec<_>>()
+        };
+        assert_eq!(checks(&[full(&[1])], 100), [Event::Warning(full(&[1]))]);
+        assert_eq!(checks(&[], RESOLVED_CHECKS_MIN - 1), []);
+        assert_eq!(checks(&[full(&[1])], 1), []);
+        assert_eq!(checks(&[full(&[1, 2])], 1), [Event::Warning(full(&[1, 2]))]);
+        assert_eq!(checks(&[full(&[2])], 1), []);
+        assert_eq!(checks(&[], 100), [Event::Resolved("memory-full")]);
     }
 
     #[test]

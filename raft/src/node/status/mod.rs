@@ -1,8 +1,9 @@
 //! Status, readiness, metrics and alerts. [`Monitor`] owns the peers' latest [`reports`]. All
 //! answers come from local knowledge, so they need no quorum and may be stale.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 
+use self::health::Imports;
 use self::reports::PeerReports;
 use super::api::{NodeStatus, Routing, ShardRoute, ShardStatus, Status};
 use super::context::Context;
@@ -13,13 +14,16 @@ use crate::command::meta::{Addresses, Phase, ShardRecord};
 use crate::limits;
 use crate::net::Address;
 use crate::shard::Shard;
+use crate::transport::exchange::Ports;
 use crate::transport::peer::Peer;
 use crate::types::{NodeId, ReplicaId, Role, ShardId, Term};
 
 pub(super) mod alerts;
 pub mod cache;
+pub mod health;
 mod metrics;
 pub(super) mod reports;
+pub mod warnings;
 
 /// Why a node with a full disk should not be sent requests.
 const DISK_FULL: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
@@ -31,6 +35,8 @@ pub(super) struct Monitor {
     replicas: Arc<Replicas>,
     leaders: Arc<Leaders>,
     peer_reports: PeerReports,
+    ports: OnceLock<Ports>,
+    imports: Mutex<Imports>,
 }
 
 impl Node {
@@ -50,26 +56,7 @@ impl Node {
 
     /// Returns why this node should not be sent requests, or `None` if it may.
     pub fn unready(&self) -> Option<String> {
-        let inner = &self.inner;
-        if inner.ctx.tasks.is_stopping() {
-            return Some("the node is stopping".into());
-        }
-        let table = inner.ctx.table();
-        if inner.replicas.get(ShardId::META).is_none() {
-            return Some(inner.replicas.no_replica().to_string());
-        }
-        if !table.is_known() {
-            return Some("it has not received the cluster map yet".into());
-        }
-        let me = inner.ctx.me();
-        let mut records = table.meta().shards().values();
-        let unserved = records.find_map(|record| {
-            let here = record.replicas.iter().any(|replica| replica.node() == me);
-            let needed = here && record.phase == Phase::Active;
-            if needed { inner.monitor.why_unserved(record) } else { None }
-        });
-        let is_full = inner.ctx.directory.wal().is_disk_full();
-        unserved.or_else(|| is_full.then(|| DISK_FULL.into()))
+        self.inner.monitor.unready()
     }
 
     /// Returns where keys are, as this node knows it, without asking anyone.
@@ -93,7 +80,39 @@ impl Node {
 
 impl Monitor {
     pub(super) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>, leaders: Arc<Leaders>) -> Self {
-        Self { ctx, replicas, leaders, peer_reports: PeerReports::default() }
+        let (peer_reports, ports, imports) = Default::default();
+        Self { ctx, replicas, leaders, peer_reports, ports, imports }
+    }
+
+    fn unready(&self) -> Option<String> {
+        if self.ctx.tasks.is_stopping() {
+            return Some("the node is stopping".into());
+        }
+        let (me, table) = (self.ctx.me(), self.ctx.table());
+        if self.replicas.get(ShardId::META).is_none() {
+            return Some(self.replicas.no_replica().to_string());
+        }
+        if !table.is_known() {
+            return Some("it has not received the cluster map yet".into());
+        }
+        // Not the replicas that are being moved here: no quorum depends on them yet.
+        let needed = table.meta().shards().values().filter(|record| {
+            record.phase == Phase::Active && record.replicas.iter().any(|it| it.node() == me)
+        });
+        let unserved = needed.clone().find_map(|record| self.why_unserved(record));
+        let is_full = self.ctx.directory.wal().is_disk_full();
+        unserved.or_else(|| is_full.then(|| DISK_FULL.into())).or_else(|| self.why_behind(needed))
+    }
+
+    /// Says which replicas are still catching up. Until they have, writes would wait for them if another node stopped.
+    fn why_behind<'a>(&self, needed: impl Iterator<Item = &'a ShardRecord>) -> Option<String> {
+        let replicas = needed.filter_map(|record| self.replicas.of_group(record.group));
+        let mut behind = replicas.filter(|shard| !shard.leads() && !shard.is_caught_up());
+        let first = behind.next()?.group().shard;
+        Some(match behind.count() {
+            0 => format!("shard {first} is catching up with its leader"),
+            more => format!("shard {first} and {more} more are catching up with their leaders"),
+        })
     }
 
     /// Returns why an active shard with a replica here cannot be served.

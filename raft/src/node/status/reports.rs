@@ -13,7 +13,7 @@ use crate::node::api::{NodeFacts, NodeStatus, ShardFacts};
 use crate::node::placement::policy::ClusterState;
 use crate::node::{BUILD, Node, elapsed_ms};
 use crate::shard::Shard;
-use crate::transport::exchange::{Exchange, ReplicaFacts};
+use crate::transport::exchange::{Exchange, Health, ReplicaFacts};
 use crate::transport::peer::Peer;
 use crate::transport::refusal::Refusal;
 use crate::types::{GroupId, NodeId, ReplicaId, Role, ShardId};
@@ -30,19 +30,28 @@ struct PeerReport {
     disk_free_bytes: u64,
     disk_total_bytes: u64,
     replicas: Vec<ReplicaFacts>,
+    health: Option<Health>,
 }
 
 impl PeerReports {
     pub(crate) fn hear(&self, node: NodeId, exchange: &Exchange) {
         let Exchange { disk_free_bytes, disk_total_bytes, .. } = *exchange;
-        let (at, replicas) = (Instant::now(), exchange.replicas.clone());
+        let (at, replicas, health) =
+            (Instant::now(), exchange.replicas.clone(), exchange.health.clone());
         let mut latest = self.latest();
-        latest.insert(node, PeerReport { at, disk_free_bytes, disk_total_bytes, replicas });
+        latest.insert(node, PeerReport { at, disk_free_bytes, disk_total_bytes, replicas, health });
         // Nodes that have left the cluster are silent: they go first.
         while limits::NODES_MAX < latest.len() {
             let oldest = latest.iter().min_by_key(|(_, report)| report.at).map(|(node, _)| *node);
             latest.remove(&oldest.expect("there are some"));
         }
+    }
+
+    /// Returns the health of the peers that have reported it lately.
+    pub(super) fn health(&self) -> BTreeMap<NodeId, Health> {
+        let latest = self.latest();
+        let fresh = latest.iter().filter(|(_, it)| it.at.elapsed() < limits::PEER_SILENCE_MAX);
+        fresh.filter_map(|(node, report)| Some((*node, report.health.clone()?))).collect()
     }
 
     #[cfg(test)]
@@ -77,6 +86,7 @@ impl Monitor {
             replicas: self.replica_reports(),
             standing: self.leaders.eligibility(),
             moves: self.leaders.tell(),
+            health: Some(self.health()),
             ..self.ctx.directory.exchange()
         }
     }
@@ -96,6 +106,19 @@ impl Monitor {
         self.leaders.hear(node, exchange.standing, &exchange.moves);
         self.replicas.observe_clock(node, exchange.wall_ms);
         Ok(())
+    }
+
+    /// Returns why a connected peer is not ready, if its release says so.
+    pub(super) fn why_peer_unready(&self, peer: &Peer) -> Option<String> {
+        // A report from before the connection may be that of an earlier process.
+        let age_max = peer.connected_for().filter(|_| peer.reports_health())?;
+        let age_max = age_max.min(limits::PEER_SILENCE_MAX);
+        match self.peer_reports.latest().get(&peer.node()) {
+            Some(report) if report.at.elapsed() <= age_max => {
+                report.health.as_ref()?.unready.clone()
+            }
+            Some(_) | None => Some("it has not reported its state yet".into()),
+        }
     }
 
     pub(crate) fn node_reports(&self) -> Vec<NodeFacts> {

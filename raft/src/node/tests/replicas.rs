@@ -227,6 +227,91 @@ fn leaders_leave_a_disk_without_room_for_the_largest_entry() {
 }
 
 #[test]
+fn the_write_that_finds_a_disk_full_goes_to_the_next_leader() {
+    for is_forwarded in [false, true] {
+        with_hosts(3, |hosts, _fabric| async move {
+            let (leader, follower) = founded(&hosts).await;
+            sleep(PATIENCE).await;
+            let asked = &hosts[if is_forwarded { follower } else { leader }];
+            let first = asked.put(0).await.expect("there is room").facts;
+            hosts[first.node.0 as usize - 1].disk.fill(0);
+            for number in 1..5_000 {
+                let facts = asked.put(number).await.expect("two of three have room").facts;
+                assert_eq!(facts.applied.0, first.applied.0 + number as u64, "it is applied once");
+                if facts.node != first.node {
+                    return;
+                }
+            }
+            panic!("the disk is never full");
+        });
+    }
+}
+
+#[test]
+fn a_write_is_refused_at_once_when_all_disks_are_full() {
+    with_hosts(3, |hosts, _fabric| async move {
+        founded(&hosts).await;
+        hosts.iter().for_each(|host| host.disk.fill(0));
+        for number in 0..5_000 {
+            if hosts[0].put(number).await.is_err() {
+                break;
+            }
+        }
+        sleep(NOTICED).await;
+        let began = Instant::now();
+        let refused = hosts[0].put(0).await.expect_err("nobody has room");
+        assert!(matches!(refused, RequestError::NotApplied(Refusal::DiskFull { .. })), "{refused}");
+        assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_node_starts_on_a_disk_that_fills_right_after_each_start() {
+    with_hosts(3, |mut hosts, fabric| async move {
+        founded(&hosts).await;
+        for _ in 0..3 {
+            let host = hosts.pop().expect("there are three");
+            host.disk.fill(0);
+            hosts.push(host.restart(&fabric, 2).await);
+        }
+        hosts[2].put(2).await.expect("two of three have room");
+    });
+}
+
+#[test]
+fn a_node_is_ready_only_once_it_has_caught_up() {
+    with_hosts(3, |mut hosts, fabric| async move {
+        founded(&hosts).await;
+        let disk = hosts.pop().expect("there are three").stop().await;
+        sleep(NOTICED).await;
+        for number in 0..300 {
+            hosts[0].put(number).await.expect("two of three are up");
+        }
+        let back = start_on(&fabric, 2, disk, &address(2)).await.expect("it starts again");
+        let is_ready_for_peer = || {
+            let is_connected = hosts[0].node.inner.ctx.transport().peer(NodeId(3));
+            is_connected.is_some_and(|peer| peer.is_connected())
+                && !hosts[0].node.conditions().unready.contains_key(&NodeId(3))
+        };
+        let began = Instant::now();
+        while back.node.unready().is_some() && !is_ready_for_peer() {
+            assert!(began.elapsed() < PATIENCE, "{:?}", back.node.unready());
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(back.node.status().shards[1].keys, 300);
+
+        // Writes keep a follower a few entries behind, which is no lag.
+        sleep(NOTICED).await;
+        for number in 0..200 {
+            hosts[0].put(number).await.expect("all are up");
+            assert_eq!(back.node.unready(), None);
+            assert!(is_ready_for_peer(), "{:?}", hosts[0].node.conditions());
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+}
+
+#[test]
 fn a_node_starts_on_a_full_disk() {
     with_hosts(3, |mut hosts, fabric| async move {
         founded(&hosts).await;

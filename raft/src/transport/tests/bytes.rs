@@ -5,7 +5,9 @@ use proptest::prelude::*;
 
 use super::super::boots::{Found, Start};
 use super::super::bootstrap::{Claim, Release, Verdict};
-use super::super::exchange::{Eligibility, LeaderTransfer, ReplicaFacts, TransferCause};
+use super::super::exchange::{
+    Eligibility, Health, LeaderTransfer, Ports, ReplicaFacts, TransferCause,
+};
 use super::super::frame::Frame;
 use super::super::handshake::RefusalMessage;
 use super::*;
@@ -205,6 +207,7 @@ fn an_exchange_has_these_bytes() {
             cause: TransferCause::Operator,
             age_ms: 9,
         }],
+        health: None,
     };
     let expected = [
         "03",
@@ -243,6 +246,23 @@ fn an_exchange_has_these_bytes() {
     ];
     assert_eq!(hex(&exchange.encode()), expected.concat());
     assert_eq!(Exchange::decode(exchange.encode()).unwrap(), exchange);
+
+    let health = Health {
+        unready: Some("a".to_owned()),
+        memory_bytes: 1,
+        memory_bytes_max: Some(2),
+        is_memory_full: true,
+        import_evicted_keys: 3,
+        ports: Some(Ports { http: 4, redis_cluster: Some(5) }),
+    };
+    let exchange = Exchange { health: Some(health), ..exchange };
+    let health = "01000161 0000000000000001 010000000000000002 01 0000000000000003 010004010005";
+    let expected = ["04", &expected[1..].concat(), &health.replace(' ', "")];
+    assert_eq!(hex(&exchange.encode()), expected.concat());
+    assert_eq!(Exchange::decode(exchange.encode()).unwrap(), exchange);
+    let mut mislabelled = exchange.encode().to_vec();
+    mislabelled[0] = 3;
+    Exchange::decode(mislabelled.into()).unwrap_err();
 }
 
 #[test]
