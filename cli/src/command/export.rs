@@ -15,6 +15,7 @@ use crate::api::key::to_key64;
 use crate::client::Client;
 use crate::output::Output;
 use crate::output::data::Data;
+use crate::output::visible::JsonLines;
 
 /// The long help text.
 pub(super) const HELP: &str = "\
@@ -115,7 +116,7 @@ impl Export {
     ) -> Result<(), CommandError> {
         let written = match &self.file {
             Some(path) => write(&mut create(path)?),
-            None => write(&mut io::stdout().lock()),
+            None => write(&mut JsonLines::stdout()),
         };
         match written {
             Err(error) if !is_broken_pipe(&error) => {
@@ -145,7 +146,7 @@ impl Export {
             (Some(file), _) => Sink { skip: 1, keys, is_begun: true, ..Sink::new(Box::new(file)) },
             // Created late, so an export that never started leaves no file.
             (None, Some(path)) => Sink::new(Box::new(create(path)?)),
-            (None, None) => Sink::new(Box::new(io::stdout())),
+            (None, None) => Sink::new(Box::new(JsonLines::stdout())),
         };
         let bar = bar(quiet);
         let (mut unwritten, mut broken) = (None, None);

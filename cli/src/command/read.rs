@@ -1,7 +1,7 @@
 //! `steadfast get`, `steadfast mget`, `steadfast list`, `steadfast watch`
 
 use std::ffi::OsString;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::pin::pin;
 use std::time::Duration;
@@ -270,7 +270,12 @@ impl Watch {
                 event = watch.next() => event,
             };
             let event = event.inspect_err(|_error| say(&how_to_resume(watch.position())))?;
-            match print(&event, globals.output, &mut io::stdout().lock()) {
+            match print(
+                &event,
+                globals.output,
+                io::stdout().is_terminal(),
+                &mut io::stdout().lock(),
+            ) {
                 Ok(()) => {}
                 // The pipe was closed, as by `head`.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Output::Streamed),
@@ -294,10 +299,22 @@ fn how_to_resume(position: &str) -> String {
     format!("to continue, repeat the command with --after {position}")
 }
 
-fn print(event: &WatchEvent, format: Format, out: &mut impl Write) -> io::Result<()> {
+fn print(
+    event: &WatchEvent,
+    format: Format,
+    is_terminal: bool,
+    out: &mut impl Write,
+) -> io::Result<()> {
     match (format, event.key()) {
-        (Format::Json, _) => writeln!(out, "{}", serde_json::to_string(event)?)?,
+        (Format::Json, _) => {
+            writeln!(
+                visible::JsonLines::new(&mut *out, is_terminal),
+                "{}",
+                serde_json::to_string(event)?
+            )?;
+        }
         (Format::Table, _) => writeln!(out, "{}", line(event))?,
+        (Format::Raw, Some(key)) if is_terminal => writeln!(out, "{}", visible::line(&key))?,
         (Format::Raw, Some(key)) => out.write_all(&[&key[..], b"\n"].concat())?,
         (Format::Raw, None) => say(&line(event)),
     }

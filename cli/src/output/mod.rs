@@ -201,7 +201,10 @@ impl Output {
             Format::Json if matches!(self, Self::Data(Data::Exported { file: None, .. })) => Ok(()),
             Format::Json if matches!(self, Self::Stopped(Stopped { file: None, .. })) => Ok(()),
             Format::Json if matches!(self, Self::Streamed) => Ok(()),
-            Format::Json => writeln!(out, "{}", self.json()),
+            Format::Json => {
+                writeln!(visible::JsonLines::new(out, style.terminal), "{}", self.json())
+            }
+            Format::Raw if style.terminal => out.write_all(visible::text(&self.raw()).as_bytes()),
             Format::Raw => out.write_all(&self.raw()),
             Format::Table => self.write_table(style, out),
         }

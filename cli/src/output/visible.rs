@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Write;
+use std::io::{self, IsTerminal};
 
 /// Returns bytes as one line, escaping control characters and invalid UTF-8.
 pub fn line(bytes: &[u8]) -> String {
@@ -11,6 +12,56 @@ pub fn line(bytes: &[u8]) -> String {
 /// The same, keeping newlines and tabs.
 pub fn text(bytes: &[u8]) -> String {
     escape(bytes, |c, next| matches!(c, '\n' | '\t') || (c == '\r' && next == Some('\n')))
+}
+
+/// Writes lines of JSON. For a terminal it also escapes the controls that JSON allows in strings.
+#[derive(Debug)]
+pub struct JsonLines<W> {
+    out: W,
+    is_terminal: bool,
+    /// The start of a line, which may end within a character.
+    line: Vec<u8>,
+}
+
+impl<W> JsonLines<W> {
+    /// Wraps `out`.
+    pub fn new(out: W, is_terminal: bool) -> Self {
+        Self { out, is_terminal, line: Vec::new() }
+    }
+}
+
+impl JsonLines<io::Stdout> {
+    /// Wraps standard output.
+    pub fn stdout() -> Self {
+        Self::new(io::stdout(), io::stdout().is_terminal())
+    }
+}
+
+impl<W: io::Write> io::Write for JsonLines<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.is_terminal {
+            return self.out.write(bytes);
+        }
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.line.extend_from_slice(part);
+            if part.ends_with(b"\n") {
+                let mut shown = String::with_capacity(self.line.len());
+                for c in String::from_utf8_lossy(&std::mem::take(&mut self.line)).chars() {
+                    if c != '\n' && is_terminal_control(c) {
+                        write!(shown, "\\u{:04x}", u32::from(c)).map_err(io::Error::other)?;
+                    } else {
+                        shown.push(c);
+                    }
+                }
+                self.out.write_all(shown.as_bytes())?;
+            }
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
 }
 
 /// Escapes for a terminal, and leaves the text unchanged otherwise.
@@ -49,6 +100,18 @@ fn is_terminal_control(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_means_the_same_on_a_terminal_without_controls() {
+        let json = "\"\u{9b}31m\u{7f}\u{e9}\u{202e}\"\n";
+        for (is_terminal, expected) in
+            [(false, json), (true, "\"\\u009b31m\\u007f\u{e9}\\u202e\"\n")]
+        {
+            let mut lines = JsonLines::new(Vec::new(), is_terminal);
+            json.bytes().for_each(|byte| io::Write::write_all(&mut lines, &[byte]).unwrap());
+            assert_eq!(lines.out, expected.as_bytes());
+        }
+    }
 
     #[test]
     fn control_characters_are_escaped_and_letters_are_not() {

@@ -62,7 +62,8 @@ fn terminal_output_escapes_control_characters() {
     let output = read(value, false);
     assert_eq!(printed(&output, Format::Table, TERMINAL), shown);
     assert_eq!(printed(&output, Format::Table, PIPE), value);
-    assert_eq!(printed(&output, Format::Raw, TERMINAL), value, "it was asked for");
+    assert_eq!(printed(&output, Format::Raw, TERMINAL), shown.trim_ascii_end());
+    assert!(printed(&output, Format::Json, TERMINAL).windows(6).any(|it| it == b"\\u009b"));
     let key = Some("\u{e9}\u{7}".to_owned());
     let items = vec![ListItem { key, value: Some("a\nb".into()), ..ListItem::default() }];
     let answer = ListAnswer { items, ..ListAnswer::default() };
