@@ -11,6 +11,9 @@
 //!   # TYPE x unknown               # TYPE x untyped, or counter where x ends in _total
 //!   # UNIT x seconds, # EOF        nothing
 //! ```
+//!
+//! A client that names neither format may parse either, so it gets what both accept: OpenMetrics
+//! without the types `info` and `unknown`. A parser of 0.0.4 takes its counters as untyped.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -176,10 +179,12 @@ const OPENMETRICS: &str = "application/openmetrics-text";
 pub(in crate::http) enum Format {
     OpenMetrics,
     Prometheus,
+    /// Valid in both.
+    Common,
 }
 
 impl Format {
-    /// Returns the format that a client asks for: 0.0.4 unless it would rather have OpenMetrics.
+    /// Returns the format that a client asks for.
     pub(in crate::http) fn asked(headers: &HeaderMap) -> Self {
         let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let (mut openmetrics, mut plain) = (0.0, 0.0);
@@ -194,14 +199,20 @@ impl Format {
                 plain = f32::max(plain, weight);
             }
         }
-        if 0.0 < openmetrics && plain <= openmetrics { Self::OpenMetrics } else { Self::Prometheus }
+        if plain <= 0.0 && openmetrics <= 0.0 {
+            Self::Common
+        } else if plain <= openmetrics {
+            Self::OpenMetrics
+        } else {
+            Self::Prometheus
+        }
     }
 
     /// Returns its media type.
     pub(in crate::http) fn content_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
+            Self::Prometheus | Self::Common => "text/plain; version=0.0.4; charset=utf-8",
         }
     }
 
@@ -209,35 +220,42 @@ impl Format {
     fn of(self, openmetrics: String) -> String {
         match self {
             Self::OpenMetrics => openmetrics,
-            Self::Prometheus => as_prometheus(&openmetrics),
+            Self::Prometheus | Self::Common => self.convert(&openmetrics),
         }
     }
-}
 
-fn as_prometheus(openmetrics: &str) -> String {
-    let mut text = String::with_capacity(openmetrics.len());
-    let mut help = "";
-    for line in openmetrics.lines() {
-        if let Some(described) = line.strip_prefix("# HELP ") {
-            help = described.split_once(' ').map_or("", |(_, help)| help);
-        } else if let Some((name, kind)) =
-            line.strip_prefix("# TYPE ").and_then(|typed| typed.split_once(' '))
-        {
-            let (end, kind) = match kind {
-                "counter" => ("_total", "counter"),
-                "info" => ("_info", "gauge"),
-                "unknown" if name.ends_with("_total") => ("", "counter"),
-                "unknown" => ("", "untyped"),
-                kind => ("", kind),
-            };
-            writeln!(text, "# HELP {name}{end} {help}\n# TYPE {name}{end} {kind}")
-                .expect("a string takes all that is written to it");
-        } else if !line.starts_with('#') {
-            text.push_str(line);
-            text.push('\n');
+    fn convert(self, openmetrics: &str) -> String {
+        let mut text = String::with_capacity(openmetrics.len());
+        let (mut help, is_common) = ("", self == Self::Common);
+        for line in openmetrics.lines() {
+            if let Some(described) = line.strip_prefix("# HELP ") {
+                help = described.split_once(' ').map_or("", |(_, help)| help);
+            } else if let Some((name, kind)) =
+                line.strip_prefix("# TYPE ").and_then(|typed| typed.split_once(' '))
+            {
+                let (end, kind) = match kind {
+                    "info" => ("_info", Some("gauge")),
+                    "counter" if !is_common => ("_total", Some("counter")),
+                    "unknown" if is_common => ("", None),
+                    "unknown" if name.ends_with("_total") => ("", Some("counter")),
+                    "unknown" => ("", Some("untyped")),
+                    kind => ("", Some(kind)),
+                };
+                writeln!(text, "# HELP {name}{end} {help}")
+                    .and_then(|()| {
+                        kind.map_or(Ok(()), |it| writeln!(text, "# TYPE {name}{end} {it}"))
+                    })
+                    .expect("a string takes all that is written to it");
+            } else if !line.starts_with('#') {
+                text.push_str(line);
+                text.push('\n');
+            }
         }
+        if is_common {
+            text.push_str(END);
+        }
+        text
     }
-    text
 }
 
 #[cfg(test)]
@@ -304,13 +322,13 @@ mod tests {
             Format::OpenMetrics
         );
         for plain in [
-            &[][..],
-            &["*/*"],
-            &["text/plain;version=0.0.4"],
+            &["text/plain;version=0.0.4"][..],
             &["text/plain;version=0.0.4;q=0.6, application/openmetrics-text; q=0.3"],
-            &["application/openmetrics-text;q=0"],
         ] {
             assert_eq!(asked(plain), Format::Prometheus, "{plain:?}");
+        }
+        for neither in [&[][..], &["*/*"], &["application/openmetrics-text;q=0"]] {
+            assert_eq!(asked(neither), Format::Common, "{neither:?}");
         }
     }
 

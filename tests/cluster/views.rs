@@ -1,5 +1,6 @@
 //! A cluster's status, and the commands that show it.
 
+use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
@@ -25,6 +26,37 @@ fn done(cluster: &Cluster, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
+/// Returns the names of the samples of an exposition.
+fn series(metrics: &str) -> BTreeSet<&str> {
+    let samples = metrics.lines().filter(|line| !line.starts_with('#'));
+    samples.filter_map(|line| line.split(['{', ' ']).next()).collect()
+}
+
+/// Checks what strict parsers require: each family reserves its name with all suffixes of its type,
+/// and has samples of those names only.
+fn check_openmetrics(metrics: &str) {
+    let families = metrics.strip_suffix("# EOF\n").expect("it has an end").split("# HELP ");
+    let mut reserved = BTreeSet::new();
+    for family in families.skip(1) {
+        let (name, _) = family.split_once(' ').expect("it has a help text");
+        let kind = family.lines().find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
+        let suffixes: &[&str] = match kind {
+            None | Some("gauge" | "unknown") => &[""],
+            Some("counter") => &["_total", "_created"],
+            Some("histogram") => &["_bucket", "_count", "_sum", "_created"],
+            Some("info") => &["_info"],
+            Some(other) => panic!("{name} has the type {other}"),
+        };
+        let mut names: BTreeSet<_> = suffixes.iter().map(|end| format!("{name}{end}")).collect();
+        let (_help, rest) = family.split_once('\n').expect("lines end");
+        assert!(series(rest).iter().all(|it| names.contains(*it)), "{family}");
+        assert!(!rest.contains("# EOF"), "{family}");
+        names.insert(name.to_owned());
+        assert!(names.into_iter().all(|it| reserved.insert(it)), "{name} clashes");
+    }
+    assert!(reserved.contains("steadfast_log_syncs_total"));
+}
+
 #[test]
 fn probes_and_metrics_tell_what_is() {
     let cluster = Cluster::found(STEADY);
@@ -45,9 +77,15 @@ fn probes_and_metrics_tell_what_is() {
         let plain = accepts("text/plain;version=0.0.4, */*;q=0.1");
         assert_eq!(plain.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
         assert!(plain.text().contains("# TYPE steadfast_shard_mutations_total counter\n"));
-        let metrics = accepts("application/openmetrics-text").text();
-        assert!(metrics.ends_with("# EOF\n"), "{metrics}");
-        assert_eq!(metrics.matches("# EOF").count(), 1);
+        for metrics in ["application/openmetrics-text", "*/*"].map(|it| accepts(it).text()) {
+            check_openmetrics(&metrics);
+            assert_eq!(series(&metrics), series(&plain.text()));
+        }
+        let kinds = ["counter", "gauge", "histogram"];
+        for line in accepts("*/*").text().lines().filter(|line| line.starts_with("# TYPE")) {
+            assert!(kinds.iter().any(|kind| line.ends_with(kind)), "not in format 0.0.4: {line}");
+        }
+        assert_eq!(node.metric("steadfast_shard_mutations{shard=\"1\"}"), 1, "its first name");
     }
 }
 
