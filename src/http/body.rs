@@ -4,11 +4,10 @@
 //! on the connection. So handlers only borrow the body: a small remainder is discarded, and a large
 //! one closes the connection after the response.
 //!
-//! Large bodies are subject to back-pressure: one is read only once memory is reserved for it,
-//! which it holds until its response. Small requests never wait.
+//! Large bodies wait for memory: see [`super::upload`].
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,18 +15,13 @@ use axum::body::{Body, HttpBody};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::BodyExt;
 use hyper::body::{Frame, SizeHint};
 use serde::de::DeserializeOwned;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::problem::{ENCODED, refused, unavailable};
-use crate::memory::{PERMIT_BYTES, Pool, REQUEST_BYTES_MAX};
+use super::problem::{ENCODED, refused};
 
 /// Longest body of a request that needs none.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
@@ -236,13 +230,28 @@ pub(super) async fn read(
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
-    let reading = Limited::new(body, bytes_max).collect();
-    match timeout_at(deadline, reading).await {
-        Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(bytes_max)),
-        Ok(Err(error)) => Err(incomplete(&error)),
-        Err(_) => Err(late()),
+    timeout_at(deadline, collect(body, bytes_max)).await.unwrap_or_else(|_elapsed| Err(late()))
+}
+
+/// Copies chunks into one buffer as they come: a list of tiny ones would take many times their size.
+async fn collect(mut body: Body, bytes_max: usize) -> Result<Bytes, Box<Problem>> {
+    // A body of one chunk is not copied.
+    let (mut first, mut all) = (Bytes::new(), Vec::new());
+    while let Some(frame) = body.frame().await {
+        let Ok(chunk) = frame.map_err(|error| incomplete(&error))?.into_data() else { continue };
+        if bytes_max < first.len() + all.len() + chunk.len() {
+            return Err(too_large(bytes_max));
+        }
+        if first.is_empty() && all.is_empty() {
+            first = chunk;
+            continue;
+        }
+        let rest = usize::try_from(body.size_hint().lower()).unwrap_or(bytes_max);
+        all.reserve(first.len() + chunk.len() + rest.min(bytes_max));
+        all.extend_from_slice(&std::mem::take(&mut first));
+        all.extend_from_slice(&chunk);
     }
+    Ok(if all.is_empty() { first } else { all.into() })
 }
 
 /// The error for a truncated body.
@@ -273,98 +282,6 @@ fn too_large(bytes_max: usize) -> Box<Problem> {
     refused(413, "too-large", "The body is too large", detail, hint)
 }
 
-/// Bytes of a body that are not counted.
-const SMALL_BYTES: u64 = 16 << 10;
-
-/// The memory reserved for a large body, released on drop.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Upload(Arc<Mutex<Progress>>);
-
-#[derive(Debug, Default)]
-struct Progress {
-    is_waiting: bool,
-    _memory: Option<OwnedSemaphorePermit>,
-}
-
-/// A body that waits for memory once it turns out to be large.
-struct Metered {
-    body: Body,
-    read_bytes: u64,
-    admission: Option<BoxFuture<'static, ()>>,
-}
-
-impl Upload {
-    /// Makes a body reserve memory from `pool`, unless it is known to be small. An unknown length
-    /// counts as the route's maximum.
-    pub(super) fn meter(body: &mut Body, route: &str, pool: &Pool) -> Option<Self> {
-        let bytes_max = match route {
-            // It is read piece by piece, for as long as it takes.
-            "import" => return None,
-            "put" => limits::VALUE_BYTES_MAX as u64,
-            _ => REQUEST_BYTES_MAX,
-        };
-        let bytes = body.size_hint().upper().unwrap_or(bytes_max);
-        if bytes <= SMALL_BYTES {
-            return None;
-        }
-        let count =
-            u32::try_from(bytes.min(REQUEST_BYTES_MAX) / PERMIT_BYTES as u64).expect("a few MiB");
-        let (upload, permits) = (Self::default(), Arc::clone(&pool.permits));
-        let admitted = upload.clone();
-        let admission = async move {
-            admitted.progress().is_waiting = true;
-            let memory = permits.acquire_many_owned(count).await.expect("nothing closes it");
-            *admitted.progress() = Progress { is_waiting: false, _memory: Some(memory) };
-        };
-        *body = Body::new(Metered {
-            body: std::mem::take(body),
-            read_bytes: 0,
-            admission: Some(admission.boxed()),
-        });
-        Some(upload)
-    }
-
-    /// Fails if the request timed out waiting for memory, so the client is not blamed.
-    pub(super) fn finish(self) -> Result<(), Box<Problem>> {
-        if !self.progress().is_waiting {
-            return Ok(());
-        }
-        let detail = "the memory for large requests is used up".to_owned();
-        let hint = "wait and retry, send fewer large values at once, or raise memory_limit";
-        Err(unavailable("overloaded", "The node is overloaded", detail, hint))
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl HttpBody for Metered {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        if SMALL_BYTES < self.read_bytes.saturating_add(self.body.size_hint().lower())
-            && let Some(admission) = &mut self.admission
-        {
-            ready!(admission.poll_unpin(context));
-            self.admission = None;
-        }
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(Ok(frame)) = &frame {
-            self.read_bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
-        }
-        Poll::Ready(frame)
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
@@ -376,7 +293,6 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::memory::Memory;
 
     /// A chunked body of unknown length, infinite if `endless`.
     struct Chunks {
@@ -465,32 +381,5 @@ mod tests {
         assert!(!skipped(&[10], true, 0, false).await, "it does not come");
         assert!(!skipped(&[10], false, 0, true).await, "the client would be told to send it");
         assert!(skipped(&[10, 10], false, 1, true).await, "it was told before");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn large_bodies_wait_for_memory_and_small_ones_do_not() {
-        let memory = Memory::new(Some(256 << 20));
-        let send = async |bytes: usize, is_chunked: bool| {
-            let mut body = Body::from(vec![0; bytes]);
-            if is_chunked {
-                body = Body::from_stream(body.into_data_stream());
-            }
-            let upload = Upload::meter(&mut body, "batch", &memory.http);
-            (
-                read(body, bytes, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await.is_ok(),
-                upload,
-            )
-        };
-        let held = [send(8 << 20, false).await, send(100_000, true).await];
-        assert_eq!(memory.requests_bytes(), 16 << 20);
-        for is_chunked in [false, true] {
-            assert!(send(1_000, is_chunked).await.0);
-            let (is_read, upload) = send(100_000, is_chunked).await;
-            let problem = upload.expect("it is large").finish().expect_err("it still waits");
-            assert_eq!((is_read, problem.status), (false, 503));
-        }
-        drop(held);
-        assert!(send(100_000, true).await.0);
-        assert_eq!(memory.requests_bytes(), 0);
     }
 }

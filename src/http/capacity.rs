@@ -1,15 +1,16 @@
 //! Limits on client connections and on responses that clients have not read yet.
 //!
-//! Idle and slow clients are normal and must not hurt others, so they are disconnected first.
+//! Idle and stalled clients must not hurt others, so they are disconnected when their share is
+//! needed. A client that goes on reading never is.
 //!
 //! ```text
 //!   connections   0 ................. connections_max ................. + SPARE
 //!                 for any client    | the longest-idle one is evicted. If none is idle,
 //!                                   | the rest is reserved for probes and operators
 //!
-//!   responses     0 ................. ANSWERS_BYTES_MAX ............... MANY_BYTES_MAX
-//!                 pages get shorter | the slowest reader is            | multi-key responses
-//!                                   | disconnected                     | carry one value each
+//!   responses     0 ................. ANSWERS_BYTES_MAX ............... answers_bytes_limit
+//!                 pages get shorter | clients that have stopped        | multi-key responses carry one
+//!                                   | reading are disconnected         | value each; large reads wait
 //! ```
 //!
 //! A request pays two stores for this: one when it starts and one when its response ends. The
@@ -23,12 +24,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use axum::body::HttpBody;
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::limits;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::problem::unavailable;
+use super::routes::Handled;
+use super::upload;
 use crate::memory::Memory;
 
 /// Maximum client connections, if the file descriptor limit allows.
@@ -40,10 +44,19 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 /// Pause between searches for an idle client after one found none.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum bytes of large responses awaiting their clients. Beyond it the slowest client is disconnected.
+/// Maximum bytes of large responses awaiting their clients. Beyond it stalled clients are disconnected.
 const ANSWERS_BYTES_MAX: usize = 32 << 20;
 /// Beyond this, multi-key responses carry only one value.
 const MANY_BYTES_MAX: usize = 128 << 20;
+/// Large responses get 1/N of `memory_limit`, and room for the largest one in any case.
+const ANSWERS_PART: u64 = 8;
+const ANSWERS_BYTES_MIN: usize = 16 << 20;
+/// Responses up to this size are covered by their connection's memory.
+pub(super) const SMALL_ANSWER_BYTES: usize = 128 << 10;
+/// Pause between checks for memory for a large response.
+const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Estimated memory of an import's window: its lines, and the writes made of them.
+const IMPORT_WINDOW_BYTES: usize = 2 * limits::IMPORT_WINDOW_BYTES_MAX;
 /// Maximum concurrent reads of pages with values. Each shard returns at least one value, even if
 /// only one fits.
 const PAGES_MAX: usize = 8;
@@ -53,8 +66,8 @@ const PAGE_WAIT_MAX: Duration = Duration::from_secs(1);
 const PAGE_PART: usize = 4;
 /// Bytes that a page may always have.
 const PAGE_BYTES_MIN: usize = 64 << 10;
-/// Grace period before a slow reader may be disconnected.
-const SLOW_READER_GRACE: Duration = Duration::from_secs(10);
+/// How long a client may read nothing before it counts as stalled.
+const STALL_TIME: Duration = Duration::from_secs(10);
 
 /// Sentinel for "unset" in [`Client`]'s time stamps.
 const UNSET: u64 = u64::MAX;
@@ -70,7 +83,15 @@ pub(crate) struct Capacity {
     connections: Mutex<Connections>,
     /// Bytes of unsent responses and of pages being read.
     answers_bytes: AtomicUsize,
+    /// Their share of `memory_limit`.
+    answers_bytes_limit: usize,
+    /// Held by the first of the reads that wait for that memory.
+    answers_queue: tokio::sync::Mutex<()>,
     pages: Semaphore,
+    /// A permit for each JSON value of the requests in progress.
+    pub(super) json_values: Arc<Semaphore>,
+    /// A permit for each window of an import.
+    pub(super) import_windows: Arc<Semaphore>,
 }
 
 /// All connected clients.
@@ -97,7 +118,7 @@ pub(super) struct Client {
     /// Its key in the idle index.
     listed: AtomicU64,
     number: u64,
-    /// Since when it has been reading a large response, and that response's size.
+    /// When it last took a piece of a large response, and that response's size.
     sending_since: AtomicU64,
     taking_bytes: AtomicUsize,
     is_cut: AtomicBool,
@@ -125,7 +146,15 @@ impl Capacity {
     /// Sizes the budgets for this file descriptor limit, if any.
     pub(crate) fn new(files: Option<u64>, memory: Memory) -> Arc<Self> {
         let connections_max = connections_max(files).min(memory.connections_max());
+        let share = memory.limit_bytes.and_then(|limit| usize::try_from(limit / ANSWERS_PART).ok());
+        let values = (memory.http.bytes / upload::VALUE_BYTES).max(upload::VALUES_MAX as usize);
         Arc::new(Self {
+            answers_bytes_limit: share.unwrap_or(usize::MAX).max(ANSWERS_BYTES_MIN),
+            answers_queue: tokio::sync::Mutex::default(),
+            json_values: Arc::new(Semaphore::new(values)),
+            import_windows: Arc::new(Semaphore::new(
+                (memory.http.bytes / IMPORT_WINDOW_BYTES).max(1),
+            )),
             memory,
             connections_max,
             places: Arc::new(Semaphore::new((connections_max + SPARE) as usize)),
@@ -241,9 +270,44 @@ impl Capacity {
         Share { capacity: Arc::clone(self), bytes: AtomicUsize::new(0) }
     }
 
-    /// Disconnects the slowest readers until `excess` bytes are free.
-    fn disconnect_slowest(&self, mut excess: usize) {
-        let Some(since) = self.now().checked_sub(micros(SLOW_READER_GRACE)) else { return };
+    /// Runs a read. If its response is large and there is no memory for it, drops it, waits for
+    /// that memory and reads again.
+    pub(super) async fn read<F: Future<Output = Handled>>(
+        &self,
+        deadline: Instant,
+        read: impl Fn() -> F,
+    ) -> Handled {
+        let response = read().await?;
+        let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+        if bytes <= SMALL_ANSWER_BYTES || self.excess_with(bytes) == 0 {
+            return Ok(response);
+        }
+        drop(response);
+        let waiting = async {
+            let first = self.answers_queue.lock().await;
+            while let excess @ 1.. = self.excess_with(bytes) {
+                self.disconnect_stalled(excess);
+                sleep(ANSWER_POLL_INTERVAL).await;
+            }
+            first
+        };
+        let _first = Box::pin(timeout_at(deadline, waiting)).await.map_err(|_elapsed| {
+            let detail = "the memory for large responses is used up".to_owned();
+            let hint = "wait and retry, set a longer timeout, or raise memory_limit";
+            unavailable("overloaded", "The node is overloaded", detail, hint)
+        })?;
+        Box::pin(read()).await
+    }
+
+    /// Returns by how much one more response would exceed their share. A single one never does.
+    fn excess_with(&self, bytes: usize) -> usize {
+        let held = self.answers_bytes.load(Relaxed);
+        held.saturating_add(bytes).saturating_sub(self.answers_bytes_limit).min(held)
+    }
+
+    /// Disconnects the longest-stalled readers until `excess` bytes are free.
+    fn disconnect_stalled(&self, mut excess: usize) {
+        let Some(since) = self.now().checked_sub(micros(STALL_TIME)) else { return };
         let connections = self.connections();
         let mut slow: Vec<_> = connections
             .listed
@@ -261,7 +325,7 @@ impl Capacity {
             excess = excess.saturating_sub(client.taking_bytes.load(Relaxed));
             tracing::debug!(
                 client = %client.address,
-                "disconnected a client that read its response too slowly"
+                "disconnected a client that stopped reading its response"
             );
             client.is_cut.store(true, Relaxed);
             client.must_go.notify_one();
@@ -305,8 +369,13 @@ impl Client {
         self.sending_since.store(self.capacity.now(), Relaxed);
         let all = self.capacity.answers_bytes.fetch_add(bytes, Relaxed) + bytes;
         if ANSWERS_BYTES_MAX < all {
-            self.capacity.disconnect_slowest(all - ANSWERS_BYTES_MAX);
+            self.capacity.disconnect_stalled(all - ANSWERS_BYTES_MAX);
         }
+    }
+
+    /// Records that it has taken a piece of that response.
+    pub(super) fn took_piece(&self) {
+        self.sending_since.store(self.capacity.now(), Relaxed);
     }
 
     /// Records that the large response was sent.
@@ -354,7 +423,8 @@ impl Share {
     /// Reserves memory for a value. The first always succeeds.
     pub(super) fn take(&self, bytes: usize) -> bool {
         let is_first = self.bytes.load(Relaxed) == 0;
-        if !is_first && MANY_BYTES_MAX < self.capacity.answers_bytes.load(Relaxed) + bytes {
+        let bytes_max = MANY_BYTES_MAX.min(self.capacity.answers_bytes_limit);
+        if !is_first && bytes_max < self.capacity.answers_bytes.load(Relaxed) + bytes {
             return false;
         }
         self.bytes.fetch_add(bytes, Relaxed);
@@ -508,7 +578,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_slowest_are_cut_off_and_only_if_they_are_slow() {
+    async fn large_read_waits_for_readers_and_cuts_off_none() {
+        let capacity = Capacity::new(None, Memory::new(Some(256 << 20)));
+        let readers = [enter(&capacity).await, enter(&capacity).await, enter(&capacity).await];
+        readers.iter().for_each(|reader| reader.begin_large_response(15 << 20));
+        let read = async |bytes: usize, timeout: Duration| {
+            let answer = || async { Ok(axum::response::Response::new(vec![0; bytes].into())) };
+            capacity.read(Instant::now() + timeout, answer).await.map(drop).map_err(|it| it.status)
+        };
+        assert_eq!(read(SMALL_ANSWER_BYTES, SECOND).await, Ok(()));
+        assert_eq!(read(1 << 20, SECOND).await, Err(503));
+        let (began, reading) = (Instant::now(), async {
+            for _ in 0..20 {
+                readers.iter().for_each(|reader| reader.took_piece());
+                sleep(SECOND).await;
+            }
+            readers[0].end_large_response();
+        });
+        let waiting = async { (read(1 << 20, 30 * SECOND).await, began.elapsed().as_secs()) };
+        assert_eq!(tokio::join!(waiting, reading).0, (Ok(()), 20));
+        assert_eq!(evicted(&readers), [false; 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_stalled_readers_are_cut_off() {
         let capacity = small();
         let connections = [enter(&capacity).await, enter(&capacity).await, enter(&capacity).await];
         for slot in &connections {

@@ -3,7 +3,7 @@
 //! ```text
 //!   request --> handler --> unread body is discarded --> response, in pieces --> idle
 //!                  |                    |                        |                 |
-//!           client is gone      too much of it: the       too slow, or the     evicted:
+//!           client is gone      too much of it: the       stalled, and the     evicted:
 //!                               response is the last      memory is needed     lingering close
 //! ```
 //!
@@ -43,13 +43,13 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use super::App;
 use super::auth::LastLogin;
 use super::body::BodyReturn;
-use super::capacity::{Client, ConnectionSlot};
+use super::capacity::{Client, ConnectionSlot, SMALL_ANSWER_BYTES};
 use super::listener::{Draining, HEAD_TIMEOUT, Phase, WRITE_TIMEOUT, reached};
 use crate::tls::{self, ReadHalf, Stream};
 
 /// Maximum connection buffer, which a request head must fit in. It also bounds the unsent response
 /// bytes given to the HTTP library.
-const BUFFER_BYTES_MAX: usize = 128 << 10;
+pub(super) const BUFFER_BYTES_MAX: usize = 128 << 10;
 /// Bytes of a large answer that are handed over at once.
 const PIECE_BYTES: usize = 64 << 10;
 /// How long a request may run after its client half-closed: twice what the slowest response takes.
@@ -152,7 +152,7 @@ async fn serve_requests(
     let was_idle = slot.is_idle();
     let ended = match ended {
         Some(ended) => ended,
-        // Evicted while idle, or for reading too slowly.
+        // Evicted while idle, or stalled.
         None if slot.is_silent() || slot.is_cut() => return,
         None => {
             served.as_mut().graceful_shutdown();
@@ -190,6 +190,8 @@ impl Answer {
         let piece = self.left.split_to(left.min(PIECE_BYTES));
         if self.left.is_empty() {
             self.client.end_large_response();
+        } else {
+            self.client.took_piece();
         }
         // A slice keeps the whole buffer alive, and the last ones may be stuck with a stalled client.
         if left <= BUFFER_BYTES_MAX + PIECE_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
@@ -210,7 +212,7 @@ impl HttpBody for Answer {
                 ended => return Poll::Ready(ended),
             };
             match frame.into_data() {
-                Ok(data) if BUFFER_BYTES_MAX < data.len() => {
+                Ok(data) if SMALL_ANSWER_BYTES < data.len() => {
                     self.client.begin_large_response(data.len());
                     self.left = data;
                 }

@@ -13,7 +13,7 @@
 //!   events/    streaming responses
 //!   control/   bootstrap, status, administration, probes
 //!   openapi    the API description, generated from the route table
-//!   head auth query body ops problem metrics    shared helpers
+//!   head auth query body upload ops problem metrics    shared helpers
 //! ```
 //!
 //! Parsing (request to operation or [`Problem`]) and rendering (result to response) are pure and
@@ -39,11 +39,12 @@ use steadfast_raft::node::api::Stages;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use self::body::Upload;
 use self::connection::Caller;
+use self::events::Reconnect;
 use self::listener::Draining;
 use self::metrics::Metrics;
 use self::routes::{Handled, Route};
+use self::upload::Upload;
 use crate::access::{Gate, Login};
 use crate::tls::Tls;
 
@@ -68,6 +69,7 @@ mod prefix;
 mod problem;
 mod query;
 mod routes;
+mod upload;
 
 pub(crate) use capacity::Capacity;
 pub(crate) use listener::Server;
@@ -109,6 +111,7 @@ impl App {
         let method = request.method().clone();
         let route = routes::find(&method, request.uri());
         let label = routes::label(route, request.uri());
+        let reconnect = route.and_then(|route| Reconnect::of(route, &request));
         let span = tracing::debug_span!(
             "request",
             %method,
@@ -124,8 +127,12 @@ impl App {
             self.handle(route, request, caller).await
         };
         let handled = AssertUnwindSafe(handled.instrument(span.clone()));
+        let mut instead = None;
         let mut response = match handled.catch_unwind().await {
-            Ok(handled) => handled.unwrap_or_else(|problem| problem::response(&problem)),
+            Ok(handled) => handled.unwrap_or_else(|problem| {
+                instead = reconnect.and_then(|reconnect| reconnect.instead_of(&problem));
+                problem::response(&problem)
+            }),
             Err(_) => panicked(&method),
         };
         auth::offer_passwords(&self.node, &mut response);
@@ -136,7 +143,8 @@ impl App {
         }
         self.metrics.count(label, &method, response.status(), took);
         record(&span, &method, &response);
-        response
+        // Metrics show the failure, whatever the client is sent.
+        instead.unwrap_or(response)
     }
 
     /// Authorizes a request and calls its route's handler.
@@ -164,7 +172,7 @@ impl App {
         });
         let app = for_user.as_ref().unwrap_or(self);
         if route.need != Need::Admin {
-            let upload = Upload::meter(request.body_mut(), route.name, &self.capacity.memory.http);
+            let upload = Upload::meter(request.body_mut(), route, &self.capacity);
             // The node checks each key.
             let handled = route.answer(app, caller, request).await;
             return upload.map_or(Ok(()), Upload::finish).and(handled);

@@ -276,3 +276,27 @@ fn clients_that_take_nothing_hold_little() {
         assert_eq!(last.answer().status, 200);
     }
 }
+
+#[test]
+fn bodies_of_tiny_elements_stay_within_the_memory_limit() {
+    let cluster = Cluster::found_alone("memory_limit = \"256MiB\"\n", 1);
+    let node = &cluster.nodes[0];
+    let before = node.memory_bytes("VmHWM");
+    // Each is refused, the line of the import only for its last item.
+    for (route, start, element, end, status) in [
+        ("command", "[", "1,", "1]", 400),
+        ("mget", r#"{"keys":["#, r#""a","#, r#""a"]}"#, 422),
+        ("batch", r#"{"ops":["#, r#"{"get":{}},"#, r#"{"get":{}}]}"#, 422),
+        ("txn", r#"{"if":["#, "{},", "{}]}", 422),
+        ("import", r#"{"key":"k","type":"list","items":["#, r#""","#, "null]}", 400),
+    ] {
+        let body = [start, &element.repeat((4 << 20) / element.len()), end].concat();
+        let media = if route == "import" { "application/x-ndjson" } else { "application/json" };
+        let (target, headers) = (format!("/v1/{route}?timeout=30s"), [("Content-Type", media)]);
+        let answer = node.client().send("POST", &target, &headers, body.as_bytes());
+        assert_eq!(answer.expect("an answer").status, status, "{route}");
+        let more = node.memory_bytes("VmHWM") - before;
+        println!("{route}: the peak is {} MiB higher", more >> 20);
+        assert!(more < 48 << 20, "{route}");
+    }
+}

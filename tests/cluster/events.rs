@@ -107,3 +107,31 @@ fn messages_over_http_reach_subscribers_at_other_nodes() {
         assert_eq!(send("GET", &format!("/v1/subscribe?{query}")).code(), "bad-parameter");
     }
 }
+
+/// A browser's `EventSource` reconnects when a stream ends, but not after any status but 200.
+#[test]
+fn event_source_is_told_to_reconnect_during_an_outage() {
+    let mut cluster = Cluster::start(STEADY);
+    let mut early = Events::open(&cluster.nodes[0], "/v1/subscribe?channel=a", SERVER_SENT);
+    assert_eq!([early.next(&["type"]), early.next(&[])], [json!(["end"]), Value::Null]);
+    cluster = cluster.founded(1);
+    let mut first = Events::open(&cluster.nodes[0], "/v1/watch?timeout=30s", SERVER_SENT);
+    cluster.put(0, "a", b"1");
+    assert_eq!(first.next(&["key"]), json!(["a"]));
+    cluster.nodes[1..].iter().for_each(Process::freeze);
+
+    let headers = format!("{SERVER_SENT}Last-Event-ID: {}\r\n", first.last_id);
+    let target = "/v1/watch?timeout=200ms";
+    let mut refused = Events::open(&cluster.nodes[0], target, &headers);
+    assert_eq!(refused.next(&["type", "position"]), json!(["end", first.last_id]));
+    assert_eq!((refused.next(&[]), &*refused.last_id), (Value::Null, ""), "it keeps its id");
+    let status =
+        |target, headers| cluster.client(0).send("GET", target, headers, b"").unwrap().status;
+    assert_eq!(status(target, &[]), 503, "other clients retry by themselves");
+    assert_eq!(status("/v1/watch?prefx=a", &[("Accept", "text/event-stream")]), 400);
+
+    cluster.nodes[1..].iter().for_each(Process::thaw);
+    cluster.put(0, "b", b"1");
+    let mut resumed = Events::open(&cluster.nodes[0], "/v1/watch?timeout=30s", &headers);
+    assert_eq!(resumed.next(&["key"]), json!(["b"]));
+}

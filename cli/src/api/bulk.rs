@@ -29,9 +29,12 @@ pub const NDJSON: &str = "application/x-ndjson";
 pub const FORMAT: u32 = 1;
 
 /// A line of an export. It is one of: the manifest, a key, a cursor, the end mark.
+pub type Line = LineOf<Vec<Word>>;
+
+/// A [`Line`] whose items are held in an `Items`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Line {
+pub struct LineOf<Items> {
     /// Only on the first line: the manifest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export: Option<Manifest>,
@@ -52,7 +55,7 @@ pub struct Line {
     pub kind: Option<String>,
     /// Its items: alternating fields and values for a hash, members and scores for a sorted set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub items: Option<Vec<Word>>,
+    pub items: Option<Items>,
     /// When the fields of a hash expire, in Unix milliseconds: a number for each, and 0 for one that does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields_expire_at_ms: Option<Vec<u64>>,

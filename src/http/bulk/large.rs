@@ -199,3 +199,66 @@ fn word(output: &Output) -> Bytes {
     let Output::Bytes(bytes) = output else { unreachable!("items are bytes, and scores numbers") };
     bytes.clone()
 }
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+    use serde_json::{Value, json};
+
+    use crate::http::fixture::{Connection, with_connection};
+
+    async fn run(connection: &Connection, words: Value) -> Value {
+        let answer = connection.ask("admin", "POST /v1/command", &words.to_string()).await;
+        let mut answer: Value = serde_json::from_str(&answer).unwrap();
+        assert!(answer.get("result").is_some(), "{answer}");
+        answer["result"].take()
+    }
+
+    #[test]
+    fn export_shows_one_moment_of_collections_that_keep_changing() {
+        with_connection(2, async |connection| {
+            let item = |number: usize| format!("{number:02}").repeat(20_000);
+            for number in 0..40 {
+                run(connection, json!(["HSET", "hash", number, item(number)])).await;
+                run(connection, json!(["RPUSH", "list", item(number)])).await;
+                run(connection, json!(["XADD", "stream", number + 1, "f", item(number)])).await;
+                run(connection, json!(["ZADD", "zset", number, item(number)])).await;
+            }
+            run(connection, json!(["HEXPIRE", "hash", 600, "FIELDS", 1, 7])).await;
+            run(connection, json!(["EXPIRE", "list", 600])).await;
+            let contents = async || {
+                let mut contents = Vec::new();
+                for read in [
+                    json!(["HGETALL", "hash"]),
+                    json!(["HEXPIRETIME", "hash", "FIELDS", 2, 7, 8]),
+                    json!(["LRANGE", "list", 0, -1]),
+                    json!(["XRANGE", "stream", "-", "+"]),
+                    json!(["ZRANGE", "zset", 0, -1, "WITHSCORES"]),
+                ] {
+                    contents.push(run(connection, read).await);
+                }
+                contents
+            };
+            let before = contents().await;
+            let mut body = connection.begin(Some("admin"), "GET /v1/export", "").await.into_body();
+            let mut export = String::new();
+            while let Some(frame) = body.frame().await {
+                let chunk = frame.unwrap().into_data().unwrap();
+                export += str::from_utf8(&chunk).unwrap();
+                let first = chunk.split(|byte| *byte == b'\n').next().unwrap();
+                let line: Value = serde_json::from_slice(first).unwrap_or_default();
+                match line["key"].as_str() {
+                    Some("list") => run(connection, json!(["LPOP", "list"])).await,
+                    Some(key) => run(connection, json!(["DEL", key])).await,
+                    None => continue,
+                };
+            }
+            assert!(export.ends_with("{\"end\":{\"keys\":4}}\n"));
+            assert_eq!(run(connection, json!(["EXISTS", "hash"])).await, 0);
+            let imported = connection.ask("admin", "POST /v1/import", &export).await;
+            assert!(imported.contains("\"stored\":4"), "{imported}");
+            assert!(contents().await == before);
+            assert!(run(connection, json!(["TTL", "list"])).await.as_i64() > Some(500));
+        });
+    }
+}

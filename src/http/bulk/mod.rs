@@ -13,6 +13,8 @@
 //!    because that could overwrite concurrent writes.
 //! 3. An export without its end mark is truncated.
 
+use std::sync::Arc;
+
 use axum::extract::Request;
 use axum::http::HeaderName;
 use futures_util::future::BoxFuture;
@@ -36,7 +38,8 @@ pub(super) fn export<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFu
 /// Answers an import.
 pub(super) fn import<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
-        let imported = import::import(&app.node, app.draining.clone(), request).await;
+        let windows = Arc::clone(&app.capacity.import_windows);
+        let imported = import::import(&app.node, app.draining.clone(), windows, request).await;
         Ok(imported.unwrap_or_else(|stopped| {
             let mut response = problem::response(&stopped.problem);
             response.headers_mut().insert(IMPORT_LINES, stopped.lines.into());

@@ -13,7 +13,8 @@ use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind, PublishAnswer}
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::data::access::Permission;
+use steadfast_raft::command::access::Rights;
+use steadfast_raft::data::access::{Denied, Permission};
 use steadfast_raft::data::pattern::literal_prefix;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
@@ -125,6 +126,13 @@ impl Subscription {
         Ok(Self { node: node.clone(), subscriber, dropped, framing, unsent: None })
     }
 
+    /// Returns the client's rights, if they still allow the subscription.
+    fn check_rights(&mut self) -> Result<Option<Rights>, Denied> {
+        let rights = self.node.rights()?;
+        self.subscriber.permit(rights.as_ref())?;
+        Ok(rights)
+    }
+
     fn notice(&self, kind: ChannelEventKind, reason: Option<String>) -> Vec<u8> {
         self.framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
     }
@@ -132,7 +140,7 @@ impl Subscription {
     /// Takes the next message and writes its event up to the payload's opening quote. All messages
     /// pass through here.
     fn begin_message(&mut self, out: &mut Vec<u8>) -> Option<Payload> {
-        let rights = self.node.rights().ok()?;
+        let rights = self.check_rights().ok()?;
         let Delivery { message, pattern } = loop {
             let next = self.subscriber.take(1).first()?;
             if rights
@@ -194,7 +202,7 @@ impl Source for Subscription {
             if !chunk.is_empty() {
                 return Ok(chunk);
             }
-            self.node.rights().map_err(|denied| denied.to_string())?;
+            self.check_rights().map_err(|denied| denied.to_string())?;
             tokio::select! {
                 biased;
                 () = self.dropped.notified() => {
@@ -221,9 +229,13 @@ impl Source for Subscription {
 mod tests {
     use axum::http::{HeaderMap, Uri};
     use http_body_util::BodyExt;
+    use steadfast_raft::command::access::Grant;
     use tokio::sync::watch;
 
     use super::*;
+    use crate::access::edit::Edit;
+    use crate::access::tests::edit;
+    use crate::http::fixture::with_connection;
     use crate::http::listener::{Draining, Phase};
     use crate::resp::tests::with_node;
 
@@ -272,6 +284,24 @@ mod tests {
                 node.publish(Interest::Channel, b"news", &message).await.unwrap();
             }
             assert!(subscription.chunk().await.unwrap_err().contains("too slowly"));
+        });
+    }
+
+    #[test]
+    fn subscription_ends_when_its_user_loses_the_command() {
+        with_connection(1, async |connection| {
+            let stream =
+                connection.begin(Some("writer"), "GET /v1/subscribe?channel=app:a", "").await;
+            let (channels, commands) = (vec!["app:".to_owned()], vec!["+publish".to_owned()]);
+            let less = Edit::SetRole("writer", Grant { channels, commands, ..Grant::default() });
+            edit(&connection.app.gate, &connection.app.node, &less).await.unwrap();
+            connection.ask("admin", "POST /v1/publish?channel=app:a", "secret").await;
+            let mut body = stream.into_body();
+            for expected in ["subscribed", "end"] {
+                let chunk = body.frame().await.unwrap().unwrap().into_data().unwrap();
+                let event: serde_json::Value = serde_json::from_slice(&chunk).unwrap();
+                assert_eq!(event["type"], expected);
+            }
         });
     }
 }

@@ -5,22 +5,27 @@
 //! 1. The next chunk is produced only when the connection can take it, so a client that stops
 //!    reading holds one chunk plus the connection's buffer until the write timeout closes it.
 //! 2. A stream that the node ends has a last event that says why.
+//! 3. A client of server-sent events never gets an error status for a transient failure: see [`Reconnect`].
 
 use std::convert::Infallible;
 
 use axum::body::Body;
+use axum::extract::Request;
 use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::stream::{self, StreamExt};
 use serde::Serialize;
 use steadfast_cli::api::bulk::NDJSON;
+use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind};
 use steadfast_cli::api::problem::Problem;
+use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_raft::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Draining;
 use super::problem::unavailable;
+use super::routes::Route;
 
 pub(super) mod channels;
 pub(super) mod watch;
@@ -58,6 +63,49 @@ struct EventStream {
     _permit: SemaphorePermit<'static>,
 }
 
+/// Keeps a browser's `EventSource` alive. It reconnects after a stream has ended, but gives up for
+/// good at any status other than 200. So a transient failure is sent as a stream that ends at once.
+pub(super) enum Reconnect {
+    /// A watch, and the position that it asked for, if any.
+    Watch(String),
+    Subscription,
+}
+
+impl Reconnect {
+    /// Returns one for a request for server-sent events.
+    pub(super) fn of(route: &Route, request: &Request) -> Option<Self> {
+        let is_server_sent = || Framing::accepted(request.headers()) == Framing::ServerSent;
+        match route.name {
+            "watch" if is_server_sent() => {
+                Some(Self::Watch(watch::position(request.uri(), request.headers())))
+            }
+            "subscribe" if is_server_sent() => Some(Self::Subscription),
+            _ => None,
+        }
+    }
+
+    /// Returns the response that replaces a problem, unless a retry would meet it again.
+    pub(super) fn instead_of(self, problem: &Problem) -> Option<Response> {
+        if !matches!(problem.status, 429 | 503) {
+            return None;
+        }
+        let (framing, reason) = (Framing::ServerSent, Some(problem.detail.clone()));
+        // Without an id, so that the browser keeps its last one.
+        let event = match self {
+            Self::Watch(position) => {
+                let kind = WatchEventKind::End;
+                framing
+                    .encode(None, &WatchEvent { kind, reason, position, ..WatchEvent::default() })
+            }
+            Self::Subscription => {
+                let kind = ChannelEventKind::End;
+                framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
+            }
+        };
+        Some(framing.response(event.into()))
+    }
+}
+
 impl Framing {
     fn accepted(headers: &HeaderMap) -> Self {
         let values = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -72,6 +120,20 @@ impl Framing {
             Self::ServerSent => (b"data: ", b"\n\n"),
             Self::Lines => (b"", b"\n"),
         }
+    }
+
+    fn response(self, body: Body) -> Response {
+        let media = match self {
+            Self::ServerSent => EVENT_STREAM,
+            Self::Lines => NDJSON,
+        };
+        let mut response = Response::new(body);
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        // Otherwise nginx buffers the events.
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+        response
     }
 
     /// Encodes an event. It has no name, so that a browser's `onmessage` gets every type, gaps included.
@@ -97,10 +159,7 @@ impl EventStream {
     }
 
     fn respond(self, first: Vec<u8>, source: impl Source) -> Response {
-        let media = match self.framing {
-            Framing::ServerSent => EVENT_STREAM,
-            Framing::Lines => NDJSON,
-        };
+        let framing = self.framing;
         let rest = stream::unfold(Some((self, source)), |open| async move {
             let (mut stream, mut source) = open?;
             let chunk = tokio::select! {
@@ -116,12 +175,6 @@ impl EventStream {
             })
         });
         let chunks = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
-        let mut response = Response::new(Body::from_stream(chunks));
-        let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
-        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        // Otherwise nginx buffers the events.
-        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-        response
+        framing.response(Body::from_stream(chunks))
     }
 }

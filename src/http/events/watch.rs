@@ -1,6 +1,7 @@
 //! `GET /v1/watch`: the changes of keys with a prefix.
 
 use axum::extract::Request;
+use axum::http::{HeaderMap, Uri};
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::text_or_base64;
@@ -20,6 +21,8 @@ use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, list};
 
+const KNOWN: [Name; 4] = [Name::After, Name::Prefix, Name::Prefix64, Name::Timeout];
+
 struct Watcher {
     watch: Watch,
     framing: Framing,
@@ -33,20 +36,30 @@ pub(in crate::http) fn serve<'a>(
 ) -> BoxFuture<'a, Handled> {
     let (head, _body) = request.into_parts();
     Box::pin(async move {
-        let known = [Name::After, Name::Prefix, Name::Prefix64, Name::Timeout];
-        let query = Query::parse(&head.uri, &known)?;
+        let query = Query::parse(&head.uri, &KNOWN)?;
         let prefix = list::bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
         let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
-        // A browser reconnects to the same URL, so the header is the newer of the two.
-        let last_id = head.headers.get("last-event-id").filter(|id| !id.is_empty());
-        let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()));
-        let after = last_id.as_deref().or(query.get(Name::After));
+        // A stream that failed to open has ended with an empty position.
+        let after = after(&query, &head.headers).filter(|after| !after.is_empty());
         let stream = EventStream::admit(&head.headers, &caller.draining)?;
-        let watch = app.node.watch(prefix, after, deadline).await;
+        let watch = app.node.watch(prefix, after.as_deref(), deadline).await;
         let watch = watch.map_err(|error| refusal(error, &app.node))?;
         let watcher = Watcher { watch, framing: stream.framing };
         Ok(stream.respond(watcher.render(None), watcher))
     })
+}
+
+/// Returns the position after which a request resumes.
+fn after(query: &Query<'_>, headers: &HeaderMap) -> Option<String> {
+    // A browser reconnects to the same URL, so the header is the newer of the two.
+    let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
+    let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+    last_id.or_else(|| query.get(Name::After).map(str::to_owned))
+}
+
+/// Returns the position that a request asks for, or an empty one.
+pub(super) fn position(uri: &Uri, headers: &HeaderMap) -> String {
+    Query::parse(uri, &KNOWN).ok().and_then(|query| after(&query, headers)).unwrap_or_default()
 }
 
 fn refusal(error: WatchError, node: &Node) -> Box<Problem> {

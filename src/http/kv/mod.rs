@@ -37,7 +37,7 @@ pub(super) fn get<'a>(
     caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(run_key_request(&app.node, &caller.draining, request, request::get))
+    Box::pin(run_key_request(app, &caller.draining, request, request::get))
 }
 
 /// Stores a body under a key.
@@ -46,7 +46,7 @@ pub(super) fn put<'a>(
     caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(run_key_request(&app.node, &caller.draining, request, request::put))
+    Box::pin(run_key_request(app, &caller.draining, request, request::put))
 }
 
 /// Removes a key.
@@ -55,7 +55,7 @@ pub(super) fn delete<'a>(
     caller: &'a Caller,
     request: Request,
 ) -> BoxFuture<'a, Handled> {
-    Box::pin(run_key_request(&app.node, &caller.draining, request, request::delete))
+    Box::pin(run_key_request(app, &caller.draining, request, request::delete))
 }
 
 /// Adds to the number under a key.
@@ -74,11 +74,11 @@ pub(super) fn transact<'a>(
 
 /// Executes a command.
 pub(super) fn command<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(run_command(&app.node, request))
+    Box::pin(run_command(app, request))
 }
 
 async fn run_key_request(
-    node: &Node,
+    app: &App,
     draining: &Draining,
     request: Request,
     parse: fn(&Uri, &HeaderMap) -> Result<Parameters, Box<Problem>>,
@@ -87,13 +87,16 @@ async fn run_key_request(
     let (head, body) = request.into_parts();
     let asked = parse(&head.uri, &head.headers)?;
     let Parameters { operation, timeout, route } = asked;
-    let (node, deadline) = (node.via(route), started + timeout);
+    let (node, deadline) = (app.node.via(route), started + timeout);
     let command = match operation {
         Operation::Get { key, consistency, versions } => {
-            return match node.get(key, consistency, deadline).await {
-                Ok(read) => Ok(answer::read(read, &versions)),
-                Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
+            let read = || async {
+                match node.get(key.clone(), consistency, deadline).await {
+                    Ok(read) => Ok(answer::read(read, &versions)),
+                    Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
+                }
             };
+            return app.capacity.read(deadline, read).await;
         }
         Operation::Wait(wait) => {
             let waited = Box::pin(wait::read(&node, &wait, draining.clone())).await;
@@ -144,17 +147,24 @@ async fn run_transaction(node: &Node, request: Request) -> Handled {
     write(&node, command, deadline, &head.uri).await
 }
 
-async fn run_command(node: &Node, request: Request) -> Handled {
+async fn run_command(app: &App, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = command::Parameters::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (node.via(asked.route), started + asked.timeout);
+    let (node, deadline) = (app.node.via(asked.route), started + asked.timeout);
     let call = command::parse(&node, &body::read(body, command::BODY_BYTES_MAX, deadline).await?)?;
     let wanted = if call.writes() { RequestKind::Write } else { RequestKind::Read };
-    match node.run(&mut vec![call], asked.consistency, deadline).await {
-        Ok(answered) => Ok(answer::output(&answered)),
-        Err(error) => error_or_redirect(&error, wanted, &node, &head.uri),
+    let (node, uri) = (&node, &head.uri);
+    let run = |call| async move {
+        match node.run(&mut vec![call], asked.consistency, deadline).await {
+            Ok(answered) => Ok(answer::output(&answered)),
+            Err(error) => error_or_redirect(&error, wanted, node, uri),
+        }
+    };
+    if call.writes() {
+        return run(call).await;
     }
+    app.capacity.read(deadline, || run(call.clone())).await
 }
 
 async fn write(node: &Node, command: Command, deadline: Instant, uri: &Uri) -> Handled {

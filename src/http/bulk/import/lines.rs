@@ -2,26 +2,35 @@
 //!
 //! Lines with collection items become the commands that add them.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use steadfast_cli::api::bulk::{End, Line, Manifest};
-use steadfast_cli::api::command::Word;
+use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
 use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::Failure;
 use steadfast_raft::data::number::float;
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Kind, RequestError};
 use steadfast_raft::types::{Key, Revision, TtlMs, Value};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+use super::words::Words;
 use super::{LineResult, back_off};
+use crate::http::connection::BUFFER_BYTES_MAX;
 use crate::http::problem::{RequestKind, refused, request_error};
 use crate::http::{body, ops};
 
-/// Reads a body line by line, buffering only the current line and its chunk.
+/// Bytes that an import may read for a window without a permit.
+const SMALL_BYTES: usize = 2 << 10;
+
+type Line = LineOf<Words>;
+
+/// Reads a body line by line, buffering only the current line and its chunk. It waits for a permit
+/// before it reads more than a few lines, which bounds the memory of all imports together.
 #[derive(Debug)]
 pub(super) struct Lines {
     body: Body,
@@ -29,16 +38,42 @@ pub(super) struct Lines {
     /// How much of the buffer is known to have no newline.
     looked: usize,
     ended: bool,
+    windows: Arc<Semaphore>,
+    permit: Option<OwnedSemaphorePermit>,
+    /// Bytes read for the current window.
+    held_bytes: usize,
 }
 
 impl Lines {
-    pub(super) fn new(body: Body) -> Self {
-        Self { body, buffer: BytesMut::new(), looked: 0, ended: false }
+    pub(super) fn new(body: Body, windows: Arc<Semaphore>) -> Self {
+        let buffer = BytesMut::new();
+        Self { body, buffer, looked: 0, ended: false, windows, permit: None, held_bytes: 0 }
     }
 
-    /// Returns the next line without its end. The last one needs none.
-    pub(super) async fn next(&mut self, deadline: Instant) -> Result<Option<Bytes>, Box<Problem>> {
+    /// Lets other imports go first, now that all lines returned so far are written. The start of a
+    /// long line keeps the permit.
+    pub(super) fn release(&mut self) {
+        self.held_bytes = self.buffer.len();
+        if self.held_bytes <= BUFFER_BYTES_MAX {
+            // The old buffer is as large as the longest line.
+            self.buffer = self.buffer[..].into();
+            self.permit = None;
+        }
+    }
+
+    /// Returns the next line without its end. The last one needs none. Waiting for a permit extends
+    /// the deadline. Cancelling the call loses nothing.
+    pub(super) async fn next(
+        &mut self,
+        mut deadline: Instant,
+    ) -> Result<Option<Bytes>, Box<Problem>> {
         loop {
+            if SMALL_BYTES < self.held_bytes && self.permit.is_none() {
+                let began = Instant::now();
+                let permit = Arc::clone(&self.windows).acquire_owned().await;
+                self.permit = Some(permit.expect("nothing closes this semaphore"));
+                deadline += began.elapsed();
+            }
             let end = self.buffer[self.looked..].iter().position(|byte| *byte == b'\n');
             if let Some(end) = end {
                 let mut line = self.buffer.split_to(self.looked + end + 1);
@@ -58,7 +93,9 @@ impl Lines {
             match timeout_at(deadline, self.body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     // Trailers say nothing here.
-                    self.buffer.extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new()));
+                    let chunk = frame.into_data().unwrap_or_default();
+                    self.held_bytes += chunk.len();
+                    self.buffer.extend_from_slice(&chunk);
                 }
                 Ok(Some(Err(error))) => return Err(body::incomplete(&error)),
                 Ok(None) => self.ended = true,
@@ -170,7 +207,7 @@ pub(super) fn parse(text: &[u8]) -> Result<ParsedLine, Box<Problem>> {
             let holds = match (kind, items) {
                 (None, None) if !more => Content::Value(ops::value(value, value64, "")?),
                 (Some(kind), Some(items)) if value.is_none() && value64.is_none() => {
-                    let items = Items::parse(&kind, &items, ends).map_err(bad)?;
+                    let items = Items::parse(&kind, items, ends).map_err(bad)?;
                     if more {
                         return Ok(ParsedLine::More(key, items));
                     }
@@ -208,8 +245,8 @@ pub(super) fn bad(detail: String) -> Box<Problem> {
     refused(400, "bad-line", "A line cannot be read", detail, hint)
 }
 
-/// Limits on one command, in items and bytes.
-const ITEMS_AT_ONCE: usize = 4_096;
+/// Limits on one command, in words and bytes.
+const WORDS_AT_ONCE: usize = 4_096;
 const BYTES_AT_ONCE: usize = 512 << 10;
 /// Maximum size of an item, such as a field with its value: it must fit in one entry with the key's
 /// delete and expire commands.
@@ -219,57 +256,76 @@ const ITEM_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX - (16 << 10);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Items {
     kind: Kind,
-    /// Each item as command arguments.
-    words: Vec<Vec<Bytes>>,
+    words: Words,
     /// When each expires, where some do: 0 is never.
     ends: Vec<u64>,
 }
 
 impl Items {
-    /// Reads the items of a line.
-    pub(super) fn parse(
-        kind: &str,
-        items: &[Word],
-        ends: Option<Vec<u64>>,
-    ) -> Result<Self, String> {
+    /// Checks the items of a line.
+    fn parse(kind: &str, words: Words, ends: Option<Vec<u64>>) -> Result<Self, String> {
         let collects = |kind: &Kind| *kind != Kind::String;
         let kind = Kind::named(kind).filter(collects);
         let kind = kind.ok_or("its type must be hash, list, set, stream, zset or MBbloom--")?;
-        let bytes = |word: &Word| word.to_bytes().map(Bytes::from).ok_or("an item is not a string");
-        let bytes = items.iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
-        let is_long = |item: &Bytes| limits::VALUE_BYTES_MAX < item.len();
-        if bytes.iter().any(is_long) {
+        if words.iter().any(|word| limits::VALUE_BYTES_MAX < word.len()) {
             return Err(format!("an item is longer than {} bytes", limits::VALUE_BYTES_MAX));
         }
-        if !bytes.iter().all(|item| kind.accepts(item)) {
+        if !words.iter().all(|word| kind.accepts(word)) {
             return Err(format!("an item is not part of an exported {}", kind.name()));
         }
-        let width = if matches!(kind, Kind::Hash | Kind::SortedSet) { 2 } else { 1 };
-        if bytes.is_empty() || !bytes.len().is_multiple_of(width) {
+        let items = Self { kind, words, ends: ends.unwrap_or_default() };
+        if items.len() == 0 || !items.words.len().is_multiple_of(items.width()) {
             return Err("its items are empty or incomplete".to_owned());
         }
-        let mut words: Vec<Vec<Bytes>> = bytes.chunks(width).map(<[Bytes]>::to_vec).collect();
-        if words.iter().any(|item| ITEM_BYTES_MAX < bytes_of(item)) {
+        if (0..items.len()).any(|index| ITEM_BYTES_MAX < items.bytes_of(index)) {
             return Err(format!("an item has more than {ITEM_BYTES_MAX} bytes in all"));
         }
-        if kind == Kind::SortedSet {
-            for item in &mut words {
-                // The command has the score first.
-                item.reverse();
-                float(&item[0])
-                    .map_err(|_no_number| format!("{:?} is not a valid score", item[0]))?;
-            }
+        if kind == Kind::SortedSet
+            && let Some(score) = items.words.iter().skip(1).step_by(2).find(|it| float(it).is_err())
+        {
+            return Err(format!("\"{}\" is not a valid score", score.escape_ascii()));
         }
-        let ends = ends.unwrap_or_default();
-        if !ends.is_empty() && (kind != Kind::Hash || ends.len() != words.len()) {
+        if !items.ends.is_empty() && (kind != Kind::Hash || items.ends.len() != items.len()) {
             return Err("fields_expire_at_ms must have one number per hash field".to_owned());
         }
-        Ok(Self { kind, words, ends })
+        Ok(items)
     }
 
-    /// Returns the commands that add them to a key.
-    fn calls(&self, node: &Node, key: &Key) -> Result<Vec<Call>, Failure> {
+    /// Returns the number of words of an item.
+    fn width(&self) -> usize {
+        if matches!(self.kind, Kind::Hash | Kind::SortedSet) { 2 } else { 1 }
+    }
+
+    fn len(&self) -> usize {
+        self.words.len() / self.width()
+    }
+
+    fn item(&self, index: usize) -> impl DoubleEndedIterator<Item = &[u8]> {
+        (index * self.width()..(index + 1) * self.width()).map(|word| self.words.get(word))
+    }
+
+    fn bytes_of(&self, index: usize) -> usize {
+        self.item(index).map(<[u8]>::len).sum()
+    }
+
+    /// Returns a command that adds items from `start` on to a key, and the index of the next item.
+    fn call(&self, node: &Node, key: &Key, start: usize) -> (Call, usize) {
+        let end_of = |index: usize| self.ends.get(index).copied().unwrap_or(0);
+        let (end, mut next, mut bytes) = (end_of(start), start + 1, self.bytes_of(start));
+        while next < self.len().min(start + WORDS_AT_ONCE / self.width())
+            && end_of(next) == end
+            && bytes + self.bytes_of(next) <= BYTES_AT_ONCE
+        {
+            bytes += self.bytes_of(next);
+            next += 1;
+        }
+        let mut words = vec![Bytes::copy_from_slice(key.as_bytes())];
         let name: &[u8] = match self.kind {
+            Kind::Hash if end != 0 => {
+                let (until, count) = (end.to_string().into(), (next - start).to_string().into());
+                words.extend(["PXAT".into(), until, "FIELDS".into(), count]);
+                b"HSETEX"
+            }
             Kind::Hash => b"HSET",
             Kind::List | Kind::String => b"RPUSH",
             Kind::Set => b"SADD",
@@ -277,35 +333,12 @@ impl Items {
             Kind::Stream => b"XLOAD",
             Kind::Bloom => b"BF.LOAD",
         };
-        let call = |items: &mut Vec<Bytes>, end: u64| {
-            let mut words = vec![Bytes::copy_from_slice(key.as_bytes())];
-            if end != 0 {
-                let count = (items.len() / 2).to_string();
-                let until = ["PXAT".to_owned(), end.to_string(), "FIELDS".to_owned(), count];
-                words.extend(until.map(Bytes::from));
-            }
-            words.append(items);
-            node.parse(if end == 0 { name } else { b"HSETEX" }, words)
-        };
-        let (mut calls, mut words, mut bytes, mut last) = (Vec::new(), Vec::new(), 0, 0);
-        let ends = self.ends.iter().copied().chain(std::iter::repeat(0));
-        for (item, end) in self.words.iter().zip(ends) {
-            let is_full = ITEMS_AT_ONCE <= words.len() || BYTES_AT_ONCE < bytes + bytes_of(item);
-            if (is_full || end != last) && !words.is_empty() {
-                calls.push(call(&mut words, last)?);
-                bytes = 0;
-            }
-            last = end;
-            bytes += bytes_of(item);
-            words.extend(item.iter().cloned());
+        for item in (start..next).map(|index| self.item(index).map(Bytes::copy_from_slice)) {
+            // The command has the score first.
+            if self.kind == Kind::SortedSet { words.extend(item.rev()) } else { words.extend(item) }
         }
-        calls.push(call(&mut words, last)?);
-        Ok(calls)
+        (node.parse(name, words).expect("its items were checked"), next)
     }
-}
-
-fn bytes_of(item: &[Bytes]) -> usize {
-    item.iter().map(Bytes::len).sum()
 }
 
 /// The destination of a collection.
@@ -360,8 +393,10 @@ pub(super) async fn store(
     // All earlier fields of a hash may have expired, while later ones live.
     let may_be_empty =
         items.iter().any(|it| it.kind == Kind::Hash && (more || !it.ends.is_empty()));
-    let adding = items.iter().flat_map(|it| it.calls(node, key).expect("its items were read"));
-    for call in adding.collect::<Vec<_>>() {
+    let (mut index, mut start) = (0, 0);
+    while let Some(line) = items.get(index) {
+        let (call, next) = line.call(node, key, start);
+        (index, start) = if next < line.len() { (index, next) } else { (index + 1, 0) };
         loop {
             let Ok(ttl) = expiry.ttl(node.wall_ms()) else { return Ok(LineResult::Expired) };
             let first: &[u8] = if in_part { b"EXISTS" } else { b"DEL" };

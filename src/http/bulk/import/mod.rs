@@ -5,6 +5,7 @@
 //! before the next is read, so an error can name the line up to which everything is imported.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -19,7 +20,8 @@ use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Refusal, RequestError, WriteResult};
 use steadfast_raft::types::{Key, NodeId};
-use tokio::time::{Instant, sleep};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use self::lines::{Content, Destination, Expiry, Items, Lines, ParsedLine, Put, StoreError, bad};
 use crate::http::problem::{RequestKind, refused, request_error};
@@ -27,9 +29,14 @@ use crate::http::query::{Name, Query};
 use crate::http::{Draining, auth, body, control, list};
 
 mod lines;
+mod words;
+
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
 /// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a window waits for more lines: a slow sender must not keep other imports waiting.
+const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Why an import stopped.
 #[derive(Debug)]
@@ -123,6 +130,7 @@ enum LineResult {
 pub(super) async fn import(
     node: &Node,
     draining: Draining,
+    windows: Arc<Semaphore>,
     request: Request,
 ) -> Result<Response, Stopped> {
     let (head, body) = request.into_parts();
@@ -131,7 +139,7 @@ pub(super) async fn import(
     let before = asked.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
     let mut import = Import { node, asked, read: before, keys: 0, done, last: None };
-    match Box::pin(import.run(Lines::new(body), draining)).await {
+    match Box::pin(import.run(Lines::new(body, windows), draining)).await {
         Ok(()) => {
             let result = import.last.as_ref().and_then(|last| last.result);
             import.done.passed_over = result.is_some_and(|result| result != LineResult::Stored);
@@ -182,6 +190,7 @@ impl Import<'_> {
             };
             // Lines before an invalid one are still imported.
             self.write(window).await?;
+            lines.release();
             if !filled.map_err(|problem| self.stopped_by(*problem))? {
                 break;
             }
@@ -194,13 +203,22 @@ impl Import<'_> {
 
     /// Reads lines until the window is full, or there are no more.
     async fn fill(&mut self, window: &mut Window, lines: &mut Lines) -> Result<bool, Box<Problem>> {
+        let mut closes = None;
         while window.count < limits::IMPORT_WINDOW_KEYS_MAX
             && window.bytes < limits::IMPORT_WINDOW_BYTES_MAX
         {
             // Yield, so that buffered lines do not starve other tasks.
             tokio::task::consume_budget().await;
             let deadline = Instant::now() + self.asked.timeout;
-            let Some(text) = lines.next(deadline).await? else { return Ok(false) };
+            let next = match closes {
+                None => lines.next(deadline).await,
+                Some(closes) => match timeout_at(closes, lines.next(deadline)).await {
+                    Ok(next) => next,
+                    Err(_elapsed) => break,
+                },
+            };
+            let Some(text) = next? else { return Ok(false) };
+            closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
             let taken = self.take(lines::parse(&text)?)?;
             self.read += 1;
             match taken {
@@ -500,8 +518,8 @@ mod tests {
             let send = async |target: &str, line: &'static str| {
                 let request =
                     Request::post(target).header("content-type", NDJSON).body(line.into());
-                Box::pin(import(&node, Draining::new(phase.subscribe(), None), request.unwrap()))
-                    .await
+                let draining = Draining::new(phase.subscribe(), None);
+                Box::pin(import(&node, draining, Semaphore::new(1).into(), request.unwrap())).await
             };
             send("/v1/import", r#"{"key": "a", "value": "text"}"#).await.unwrap();
             let more = r#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
@@ -626,7 +644,8 @@ mod tests {
     async fn lines_are_reassembled_from_any_chunks() {
         let chunks =
             ["a", "b\n\nc", "d\ne"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk)));
-        let mut lines = Lines::new(Body::from_stream(stream::iter(chunks)));
+        let mut lines =
+            Lines::new(Body::from_stream(stream::iter(chunks)), Semaphore::new(1).into());
         let deadline = Instant::now() + Duration::from_secs(1);
         for expected in ["ab", "", "cd", "e"] {
             let line = lines.next(deadline).await.expect("no error").expect("a line");
@@ -635,7 +654,8 @@ mod tests {
         assert_eq!(lines.next(deadline).await.expect("no error"), None);
 
         let broken = [Ok(Bytes::from("a\nb")), Err(std::io::Error::other("gone"))];
-        let mut lines = Lines::new(Body::from_stream(stream::iter(broken)));
+        let mut lines =
+            Lines::new(Body::from_stream(stream::iter(broken)), Semaphore::new(1).into());
         assert_eq!(lines.next(deadline).await.expect("it came whole"), Some(Bytes::from("a")));
         assert_eq!(
             lines.next(deadline).await.expect_err("its end is missing").code,
@@ -643,13 +663,29 @@ mod tests {
         );
 
         let silent = stream::pending::<Result<Bytes, std::io::Error>>();
-        let late = Lines::new(Body::from_stream(silent)).next(deadline).await;
+        let late =
+            Lines::new(Body::from_stream(silent), Semaphore::new(1).into()).next(deadline).await;
         assert_eq!(late.expect_err("nothing comes").status, 408);
 
         let endless =
             stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from(vec![b'x'; 1 << 20])));
-        let mut lines = Lines::new(Body::from_stream(endless));
+        let mut lines = Lines::new(Body::from_stream(endless), Semaphore::new(1).into());
         assert_eq!(lines.next(deadline).await.expect_err("it never ends").code, "too-large");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn imports_take_turns_without_timing_out() {
+        let windows = Arc::new(Semaphore::new(1));
+        let [mut first, mut second] =
+            [(); 2].map(|()| Lines::new("line\n".repeat(1_000).into(), Arc::clone(&windows)));
+        let (began, second_s) = (Instant::now(), Duration::from_secs(1));
+        assert!(first.next(began + second_s).await.expect("it is free").is_some());
+        let waiting = async { (second.next(began + second_s).await, began.elapsed().as_secs()) };
+        let (waited, ()) = tokio::join!(waiting, async {
+            sleep(9 * second_s).await;
+            first.release();
+        });
+        assert_eq!(waited, (Ok(Some("line".into())), 9));
     }
 
     #[test]

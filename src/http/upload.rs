@@ -1,0 +1,271 @@
+//! Back-pressure for request bodies: a request holds the memory for its body until its response.
+//!
+//! A large body is read only once its bytes are reserved. A JSON body is parsed only once its values
+//! are counted and reserved too, because a value of two bytes takes a hundred when parsed. Small
+//! requests never wait.
+//!
+//! Bytes and values have separate budgets, taken in this order, so requests cannot deadlock.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::body::{Frame, SizeHint};
+use steadfast_cli::api::problem::Problem;
+use steadfast_raft::limits;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::capacity::Capacity;
+use super::problem::{refused, unavailable};
+use super::routes::{self, Route};
+use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
+
+/// Bytes of a body that are not counted.
+const SMALL_BYTES: u64 = 16 << 10;
+/// JSON values of a body that are not counted.
+const SMALL_VALUES: u32 = 256;
+/// Most JSON values of a body: more than the longest command has, with each word in an object.
+pub(super) const VALUES_MAX: u32 = 40_000;
+/// Estimated memory of a parsed JSON value, besides its text.
+pub(super) const VALUE_BYTES: usize = 128;
+
+const _: () = assert!(2 * (limits::CALL_WORDS_MAX + 2) < VALUES_MAX as usize);
+
+/// The memory reserved for a body, released on drop.
+#[derive(Clone, Debug)]
+pub(super) struct Upload {
+    route: &'static str,
+    progress: Arc<Mutex<Progress>>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    is_waiting: bool,
+    has_too_many_values: bool,
+    permits: Vec<OwnedSemaphorePermit>,
+}
+
+/// A body that waits for memory: for its bytes once it turns out to be large, and for its values
+/// before it ends.
+struct Metered {
+    body: Body,
+    upload: Upload,
+    read_bytes: u64,
+    /// The budget of bytes and the permits to take from it, until they are taken.
+    bytes: Option<(Arc<Semaphore>, u32)>,
+    /// The budget of values and their count, for JSON, until they are taken.
+    values: Option<(Arc<Semaphore>, ValueCount)>,
+    reserving: Option<BoxFuture<'static, ()>>,
+    has_ended: bool,
+}
+
+/// Counts the values in arrays and objects of JSON text, without parsing it. Empty arrays and
+/// objects count as having one.
+#[derive(Debug, Default)]
+struct ValueCount {
+    count: u32,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Upload {
+    /// Makes a body reserve memory, unless it is known to be small. An unknown length counts as the
+    /// route's maximum.
+    pub(super) fn meter(body: &mut Body, route: &Route, capacity: &Capacity) -> Option<Self> {
+        let (bytes_max, is_json) = match route.body {
+            // An import is read piece by piece, and has a budget of its own.
+            routes::Body::None | routes::Body::Lines => return None,
+            routes::Body::Bytes => (limits::VALUE_BYTES_MAX as u64, false),
+            routes::Body::Json(_) => (REQUEST_BYTES_MAX, true),
+        };
+        let bytes = body.size_hint().upper().unwrap_or(bytes_max).min(bytes_max);
+        if bytes <= if is_json { SMALL_VALUES.into() } else { SMALL_BYTES } {
+            return None;
+        }
+        let permits = u32::try_from(bytes / PERMIT_BYTES as u64).expect("a few MiB");
+        let upload = Self { route: route.name, progress: Arc::default() };
+        *body = Body::new(Metered {
+            body: std::mem::take(body),
+            upload: upload.clone(),
+            read_bytes: 0,
+            bytes: Some((Arc::clone(&capacity.memory.http.permits), permits)),
+            values: is_json.then(|| (Arc::clone(&capacity.json_values), ValueCount::default())),
+            reserving: None,
+            has_ended: false,
+        });
+        Some(upload)
+    }
+
+    /// Fails if the body was withheld from the handler, whose own error does not say why.
+    pub(super) fn finish(self) -> Result<(), Box<Problem>> {
+        let progress = self.progress();
+        if progress.has_too_many_values {
+            let detail = format!("the body has more than {VALUES_MAX} JSON values");
+            let hint = "split it; GET /v1/limits has the limits";
+            return Err(match self.route {
+                "command" => refused(400, "bad-command", "The command is too long", detail, hint),
+                _ => refused(422, "too-many-items", "The body has too many items", detail, hint),
+            });
+        }
+        if progress.is_waiting {
+            let detail = "the memory for large requests is used up".to_owned();
+            let hint = "wait and retry, send fewer large values at once, or raise memory_limit";
+            return Err(unavailable("overloaded", "The node is overloaded", detail, hint));
+        }
+        Ok(())
+    }
+
+    fn reserve(&self, budget: Arc<Semaphore>, count: u32) -> BoxFuture<'static, ()> {
+        let upload = self.clone();
+        Box::pin(async move {
+            upload.progress().is_waiting = true;
+            let permit = budget.acquire_many_owned(count).await.expect("nothing closes it");
+            let mut progress = upload.progress();
+            progress.is_waiting = false;
+            progress.permits.push(permit);
+        })
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ValueCount {
+    fn add(&mut self, text: &[u8]) {
+        for byte in text {
+            match byte {
+                _ if self.is_escaped => self.is_escaped = false,
+                b'"' => self.is_in_string = !self.is_in_string,
+                b'\\' => self.is_escaped = self.is_in_string,
+                b'[' | b'{' | b',' if !self.is_in_string => self.count += 1,
+                _ => {}
+            }
+        }
+    }
+}
+
+impl HttpBody for Metered {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = &mut *self;
+        loop {
+            if let Some(reserving) = &mut this.reserving {
+                ready!(reserving.poll_unpin(context));
+                this.reserving = None;
+            }
+            if this.has_ended {
+                let Some((budget, ValueCount { count, .. })) = this.values.take() else {
+                    return Poll::Ready(None);
+                };
+                if VALUES_MAX < count {
+                    this.upload.progress().has_too_many_values = true;
+                    return Poll::Ready(Some(Err(axum::Error::new("too many values"))));
+                }
+                this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(budget, count));
+            } else if SMALL_BYTES < this.read_bytes.saturating_add(this.body.size_hint().lower())
+                && let Some((budget, permits)) = this.bytes.take()
+            {
+                this.reserving = Some(this.upload.reserve(budget, permits));
+            } else if let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)) {
+                if let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) {
+                    this.read_bytes += data.len() as u64;
+                    this.values.iter_mut().for_each(|(_, count)| count.add(data));
+                }
+                return Poll::Ready(Some(frame));
+            } else {
+                this.has_ended = true;
+            }
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::http::body::read;
+    use crate::memory::Memory;
+
+    /// Reads a body as a route does. Returns what it holds, or the status that refuses it.
+    async fn send(capacity: &Capacity, route: &str, mut body: Body) -> Result<Option<Upload>, u16> {
+        let route = routes::ROUTES.iter().find(|it| it.name == route).unwrap();
+        let upload = Upload::meter(&mut body, route, capacity);
+        let read = read(body, 8 << 20, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await;
+        let finished = upload.clone().map_or(Ok(()), Upload::finish);
+        finished.and(read).map(|_| upload).map_err(|problem| problem.status)
+    }
+
+    fn zeros(bytes: usize, is_chunked: bool) -> Body {
+        let body = Body::from(vec![0; bytes]);
+        if is_chunked { Body::from_stream(body.into_data_stream()) } else { body }
+    }
+
+    fn numbers(count: u32) -> Body {
+        Body::from(serde_json::to_vec(&vec![1; count as usize]).unwrap())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_bodies_wait_for_memory_and_small_ones_do_not() {
+        let capacity = &Capacity::new(None, Memory::new(Some(256 << 20)));
+        let mut held = Vec::new();
+        for body in [zeros(8 << 20, false), zeros(100_000, true)] {
+            held.push(send(capacity, "batch", body).await.unwrap());
+        }
+        assert_eq!(capacity.memory.requests_bytes(), 16 << 20);
+        for is_chunked in [false, true] {
+            assert!(send(capacity, "batch", zeros(1_000, is_chunked)).await.is_ok());
+            assert_eq!(send(capacity, "batch", zeros(100_000, is_chunked)).await.err(), Some(503));
+        }
+        drop(held);
+        assert!(send(capacity, "batch", zeros(100_000, true)).await.is_ok());
+        assert_eq!(capacity.memory.requests_bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_bodies_with_many_values_wait_for_memory() {
+        let capacity = &Capacity::new(None, Memory::new(Some(256 << 20)));
+        let mut held = Vec::new();
+        for _ in 0..capacity.json_values.available_permits() / 4_096 {
+            held.push(send(capacity, "command", numbers(4_096)).await.unwrap());
+        }
+        assert_eq!(send(capacity, "command", numbers(4_096)).await.err(), Some(503));
+        assert!(send(capacity, "command", numbers(SMALL_VALUES)).await.is_ok());
+        drop(held);
+        assert!(send(capacity, "command", numbers(VALUES_MAX)).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn too_many_values_are_refused_unparsed() {
+        let capacity = &Capacity::new(None, Memory::new(None));
+        for (route, status) in [("mget", 422), ("batch", 422), ("transact", 422), ("command", 400)]
+        {
+            assert_eq!(send(capacity, route, numbers(VALUES_MAX + 1)).await.err(), Some(status));
+        }
+        assert!(send(capacity, "put", numbers(VALUES_MAX + 1)).await.is_ok(), "a value is opaque");
+    }
+
+    #[test]
+    fn values_are_counted_outside_strings_in_any_chunks() {
+        let text = br#"{"a,[": ["\",{", "\\", 1], "b": {"c": 2}}"#;
+        for chunk_bytes in 1..text.len() {
+            let mut values = ValueCount::default();
+            text.chunks(chunk_bytes).for_each(|chunk| values.add(chunk));
+            assert_eq!(values.count, 6);
+        }
+    }
+}
