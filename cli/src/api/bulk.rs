@@ -10,10 +10,11 @@
 //!   {"end": {"keys": 2}}                 without it the export was cut
 //! ```
 
-use std::io;
+use std::{fmt, io};
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::ser::{Formatter, Serializer};
 
 use super::command::Word;
@@ -57,7 +58,7 @@ pub struct LineOf<Items> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub items: Option<Items>,
     /// When the fields of a hash expire, in Unix milliseconds: a number for each, and 0 for one that does not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "deadlines")]
     pub fields_expire_at_ms: Option<Vec<u64>>,
     /// Whether the items continue the previous line, which has the same key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -74,6 +75,39 @@ pub struct LineOf<Items> {
     /// Only on the last line: the end mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<End>,
+}
+
+/// More fields than a line of 8 MiB can have: with its value and deadline each takes six bytes.
+const DEADLINES_MAX: usize = (8 << 20) / 6;
+
+/// Reads the deadlines of fields, and stops at too many: each takes four times its text in memory.
+fn deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u64>>, D::Error> {
+    struct Deadlines;
+
+    impl<'de> Visitor<'de> for Deadlines {
+        type Value = Option<Vec<u64>>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an array of Unix milliseconds")
+        }
+
+        fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+            Ok(None)
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut numbers: A) -> Result<Self::Value, A::Error> {
+            let mut all = Vec::new();
+            while let Some(number) = numbers.next_element()? {
+                if all.len() == DEADLINES_MAX {
+                    return Err(Error::custom("fields_expire_at_ms has more numbers than fields"));
+                }
+                all.push(number);
+            }
+            Ok(Some(all))
+        }
+    }
+
+    deserializer.deserialize_any(Deadlines)
 }
 
 /// The first line of an export.
@@ -181,6 +215,16 @@ impl Manifest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deadlines_of_fields_are_bounded_while_they_are_read() {
+        let read = |list: &str| {
+            let line = serde_json::from_str::<Line>(&format!("{{\"fields_expire_at_ms\":{list}}}"));
+            line.map(|line| line.fields_expire_at_ms).ok()
+        };
+        assert_eq!([read("null"), read("[0,7]")], [Some(None), Some(Some(vec![0, 7]))]);
+        assert_eq!(read(&format!("[{}0]", "0,".repeat(DEADLINES_MAX))), None);
+    }
 
     #[test]
     fn a_line_is_one_line_for_every_reader() {
