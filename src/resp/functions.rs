@@ -15,6 +15,12 @@ use super::reply::{count, map, text};
 /// Answers `FUNCTION`.
 pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    if (what.eq_ignore_ascii_case(b"LIST") || what.eq_ignore_ascii_case(b"STATS"))
+        && let Err(error) =
+            port.node.sync_libraries(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await
+    {
+        return Ok(port.failure(&error, None, false));
+    }
     match (what.to_ascii_uppercase().as_slice(), words) {
         (b"LOAD", [options @ .., code]) => match options.iter().find(|it| !is(it, "REPLACE")) {
             Some(other) => {

@@ -40,6 +40,7 @@ use crate::types::{Boot, DirectoryId, GroupId, LogPosition, NodeId, ReplicaId, S
 use crate::wal::{self, LogEntry, Payload, Place, Pressure, Start, WalConfig};
 
 mod proposals;
+mod receive;
 mod snapshots;
 
 const GROUP: GroupId = GroupId::first(ShardId(1));
