@@ -10,7 +10,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use steadfast_raft::limits;
 use steadfast_raft::node::Settings;
+use steadfast_raft::node::channels::ChannelBudget;
 use tokio::sync::Semaphore;
 
 /// The program, the history for watches, and the buffers of snapshots.
@@ -31,6 +33,9 @@ const REPLIES_BYTES_MAX: u64 = 128 << 20;
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
 /// Bytes that a permit of a [`Pool`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
+/// Subscriptions, and unread messages, get at most 1/N of the limit.
+const SUBSCRIPTIONS_PART: u64 = 16;
+const MESSAGES_PART: u64 = 8;
 /// Copies of the data to budget for: a replica holds two while it writes or installs a snapshot.
 const DATA_COPIES: u64 = 2;
 /// Data gets at least 1/N of the limit, even if that does not fit.
@@ -78,7 +83,19 @@ impl Memory {
         count.and_then(|count| u32::try_from(count.max(1)).ok()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the bytes that large requests hold now.
+    /// Returns what subscribers may take.
+    pub(crate) fn channel_budget(&self) -> ChannelBudget {
+        let part = |part: u64| {
+            self.limit_bytes.and_then(|limit| usize::try_from(limit / part).ok()).unwrap_or(usize::MAX)
+        };
+        ChannelBudget {
+            subscriptions_bytes: part(SUBSCRIPTIONS_PART).min(limits::SUBSCRIPTIONS_BYTES_MAX),
+            // What waits for other nodes counts too, and must leave room for subscribers.
+            messages_bytes: part(MESSAGES_PART).clamp(2 * limits::RELAYED_BYTES_MAX, limits::MESSAGES_BYTES_MAX),
+        }
+    }
+
+    /// Returns the bytes that large requests and replies hold now.
     pub(crate) fn requests_bytes(&self) -> u64 {
         let pools = [&self.http, &self.redis, &self.redis_replies, &self.redis_parked];
         pools.iter().map(|pool| pool.held_bytes() as u64).sum()

@@ -36,7 +36,7 @@ mod registry;
 mod relay;
 mod survey;
 
-pub use registry::{Delivery, Interest, Message, Subscriber, TooMany};
+pub use registry::{ChannelBudget, Delivery, Interest, Message, Subscriber, TooMany};
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
 pub(super) struct Channels {
@@ -66,6 +66,15 @@ impl NameTooLong {
 }
 
 impl Node {
+    /// Replaces the default budget of subscribers, before clients are served.
+    ///
+    /// # Panics
+    ///
+    /// If it is called twice.
+    pub fn set_channel_budget(&self, budget: ChannelBudget) {
+        self.inner.channels.registry.budget.set(budget).expect("it is set once");
+    }
+
     /// Returns a subscriber without subscriptions. `give_up` is called if it falls too far behind.
     pub fn subscriber(&self, give_up: impl Fn() + Send + Sync + 'static) -> Subscriber {
         Subscriber::new(&self.inner.channels.registry, Box::new(give_up))
@@ -271,6 +280,19 @@ mod tests {
         assert_eq!(heard(&mut other).len(), 20);
         drop((silent, other));
         assert_eq!(hub.held(), 0);
+    }
+
+    #[test]
+    fn a_smaller_budget_bounds_subscriptions_and_messages() {
+        let hub = Hub::new();
+        let budget = ChannelBudget { subscriptions_bytes: 400, messages_bytes: 4 * MIB };
+        hub.registry.budget.set(budget).expect("it is new");
+        let silent = hub.subscriber(Interest::Channel, &["news"]);
+        assert_eq!(silent.check(Interest::Channel, [&b"more"[..]].into_iter()), Err(TooMany::All));
+        for _ in 0..5 {
+            hub.publish(Interest::Channel, "news", &vec![7; MIB]);
+        }
+        assert_eq!((hub.held(), hub.given_up.load(Relaxed)), (0, 1));
     }
 
     #[test]

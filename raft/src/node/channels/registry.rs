@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -61,11 +61,30 @@ pub enum TooMany {
     All,
 }
 
+/// How much memory the subscribers of a node may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChannelBudget {
+    /// For their subscriptions.
+    pub subscriptions_bytes: usize,
+    /// For messages that wait for them, or for other nodes.
+    pub messages_bytes: usize,
+}
+
+impl Default for ChannelBudget {
+    fn default() -> Self {
+        Self {
+            subscriptions_bytes: limits::SUBSCRIPTIONS_BYTES_MAX,
+            messages_bytes: limits::MESSAGES_BYTES_MAX,
+        }
+    }
+}
+
 /// The subscriptions on this node.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     listeners: Mutex<Listeners>,
     held: Held,
+    pub(super) budget: OnceLock<ChannelBudget>,
 }
 
 /// The subscribers of one name.
@@ -99,6 +118,10 @@ pub struct Subscriber {
 impl Registry {
     fn listeners(&self) -> MutexGuard<'_, Listeners> {
         self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn budget(&self) -> ChannelBudget {
+        self.budget.get().copied().unwrap_or_default()
     }
 
     pub(super) fn held(&self) -> &Held {
@@ -141,7 +164,7 @@ impl Registry {
 
     /// Drops the slowest subscribers until the total backlog is within its limit.
     fn relieve(&self) {
-        while limits::MESSAGES_BYTES_MAX < self.held.load(Relaxed) {
+        while self.budget().messages_bytes < self.held.load(Relaxed) {
             let behind = |backlog: &Arc<Backlog>| (backlog.bytes(), Arc::clone(backlog));
             let all: Vec<_> = self.listeners().all.values().map(behind).collect();
             let furthest = all.iter().map(|(bytes, _)| *bytes).max().unwrap_or(0);
@@ -218,7 +241,7 @@ impl Subscriber {
                 return Err(TooMany::All);
             }
         }
-        if limits::SUBSCRIPTIONS_BYTES_MAX < listeners.bytes + bytes {
+        if self.registry.budget().subscriptions_bytes < listeners.bytes + bytes {
             return Err(TooMany::All);
         }
         Ok(())
