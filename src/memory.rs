@@ -53,6 +53,8 @@ pub(crate) struct Memory {
     pub(crate) redis_replies: Pool,
     /// For open transactions, watched keys and blocked commands.
     pub(crate) redis_parked: Pool,
+    /// For the largest possible replies of writes in flight. `None`: there is no limit.
+    pub(crate) redis_in_flight: Option<Pool>,
 }
 
 /// Memory that requests wait for, before they are read.
@@ -74,6 +76,9 @@ impl Memory {
             redis: pool(COMMANDS_BYTES_MAX),
             redis_replies: Pool::new(replies),
             redis_parked: pool(CLIENTS_BYTES_MAX),
+            // Hardly any reply is as large as it might be, so this is not set aside.
+            redis_in_flight: limit_bytes
+                .map(|limit| Pool::new(clients_bytes(limit.saturating_sub(BASE_BYTES)))),
         }
     }
 
@@ -86,12 +91,15 @@ impl Memory {
     /// Returns what subscribers may take.
     pub(crate) fn channel_budget(&self) -> ChannelBudget {
         let part = |part: u64| {
-            self.limit_bytes.and_then(|limit| usize::try_from(limit / part).ok()).unwrap_or(usize::MAX)
+            self.limit_bytes
+                .and_then(|limit| usize::try_from(limit / part).ok())
+                .unwrap_or(usize::MAX)
         };
         ChannelBudget {
             subscriptions_bytes: part(SUBSCRIPTIONS_PART).min(limits::SUBSCRIPTIONS_BYTES_MAX),
             // What waits for other nodes counts too, and must leave room for subscribers.
-            messages_bytes: part(MESSAGES_PART).clamp(2 * limits::RELAYED_BYTES_MAX, limits::MESSAGES_BYTES_MAX),
+            messages_bytes: part(MESSAGES_PART)
+                .clamp(2 * limits::RELAYED_BYTES_MAX, limits::MESSAGES_BYTES_MAX),
         }
     }
 

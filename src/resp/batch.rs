@@ -5,10 +5,11 @@
 //! runs as a transaction: if it exceeds a limit, nothing is applied, and it can be sent again in smaller pieces.
 
 use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::Operation;
+use steadfast_raft::data::{Operation, limit};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
+use steadfast_raft::node::call::Transacted;
 use steadfast_raft::types::{ShardId, Slot};
 use tokio::time::Instant;
 
@@ -52,8 +53,23 @@ pub(super) struct Batch {
     is_closed: bool,
 }
 
-/// A batch and its result: for reads, the outputs of as many as fitted.
-pub(super) type Executed = (Batch, Result<Vec<Output>, RequestError>);
+/// What a batch of writes may hold.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriteBounds {
+    pub(super) commands_max: usize,
+    /// Whether reads may go between its writes. They must not while an exceeded limit cannot undo the batch.
+    pub(super) takes_reads: bool,
+}
+
+/// What became of a batch.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// The outputs of its commands; for reads, of as many as fitted.
+    Answered(Vec<Output>),
+    /// Nothing was applied, but batches of up to this many of its commands may succeed.
+    TooLarge(usize),
+    Failed(RequestError),
+}
 
 impl Pending {
     pub(super) fn new(place: usize, call: Call, overflow: Vec<Call>) -> Self {
@@ -61,8 +77,8 @@ impl Pending {
         Self { place, slot, writes: call.writes(), call, overflow }
     }
 
-    pub(super) fn has_short_reply(&self) -> bool {
-        has_short_reply(&self.call)
+    pub(super) fn reply_bytes_max(&self) -> usize {
+        reply_bytes_max(&self.call)
     }
 }
 
@@ -76,10 +92,10 @@ impl Batch {
         self.commands.first().is_some_and(|first| first.writes)
     }
 
-    /// Adds the shard's next command, or hands it back. A batch of writes takes up to `writes_max` commands.
-    pub(super) fn push(&mut self, next: Pending, writes_max: usize) -> Option<Pending> {
+    /// Adds the shard's next command, or hands it back.
+    pub(super) fn push(&mut self, next: Pending, bounds: WriteBounds) -> Option<Pending> {
         self.bytes += next.call.bytes();
-        self.is_closed = self.is_closed || !self.can_take(&next, writes_max);
+        self.is_closed = self.is_closed || !self.can_take(&next, bounds);
         if self.is_closed {
             return Some(next);
         }
@@ -87,10 +103,11 @@ impl Batch {
         None
     }
 
-    fn can_take(&self, next: &Pending, writes_max: usize) -> bool {
+    fn can_take(&self, next: &Pending, bounds: WriteBounds) -> bool {
         let Some(first) = self.commands.first() else { return true };
         let fits_kind = if first.writes {
-            self.commands.len() < writes_max && (next.writes || !may_search_long(&next.call))
+            self.commands.len() < bounds.commands_max
+                && (next.writes || bounds.takes_reads && !may_search_long(&next.call))
         } else {
             self.commands.len() < limits::BATCH_CALLS_MAX && !next.writes
         };
@@ -108,7 +125,7 @@ impl Batch {
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
-    pub(super) async fn execute(mut self, port: &Port, sender: Sender<'_>) -> Executed {
+    pub(super) async fn execute(mut self, port: &Port, sender: Sender<'_>) -> (Self, Outcome) {
         let Sender { client, node, consistency } = sender;
         let has_overflow = !self.commands[0].overflow.is_empty();
         let is_logged = self.writes() || has_overflow;
@@ -119,27 +136,50 @@ impl Batch {
         let (write, read) = (limits::WRITE_TIMEOUT_DEFAULT, limits::READ_TIMEOUT_DEFAULT);
         let started = Instant::now();
         let deadline = started + if is_logged { write } else { read };
-        let shares_limits = is_logged && 1 < calls.len() && !calls.iter().all(has_short_reply);
-        let answered = if has_overflow || shares_limits {
-            Box::pin(node.run_if(Vec::new(), calls.clone(), deadline)).await
+        let shares_limits =
+            is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < reply_bytes_max(it));
+        let result = if has_overflow || shares_limits {
+            Box::pin(node.transact(Vec::new(), calls.clone(), deadline)).await
         } else {
-            node.run(&mut calls, consistency, deadline).await
+            let answer = node.run(&mut calls, consistency, deadline).await;
+            answer.map(|it| it.outputs.map_or(Transacted::WatchedKeyChanged, Transacted::Ran))
         };
-        let mut answered = answered.map(|it| it.outputs.expect("it watches no keys"));
-        if !answered.as_ref().is_err_and(|error| self.must_be_divided(error)) {
-            port.took(&calls, answered.as_deref().unwrap_or_default(), client, started.elapsed());
+        let count = self.commands.len();
+        let outcome = match result {
+            Ok(Transacted::Ran(outputs)) if has_overflow => {
+                Outcome::Answered(vec![concatenate(outputs)])
+            }
+            Ok(Transacted::Ran(outputs)) => Outcome::Answered(outputs),
+            Ok(Transacted::Aborted(why)) if has_overflow => Outcome::Answered(vec![cause(&why.0)]),
+            // Each attempt may run a script until its time is up.
+            Ok(Transacted::Aborted(_)) if calls.iter().any(|it| it.script().is_some()) => {
+                Outcome::TooLarge(1)
+            }
+            Ok(Transacted::Aborted(_)) => Outcome::TooLarge(count.div_ceil(4)),
+            Ok(Transacted::WatchedKeyChanged) => unreachable!("it watches no keys"),
+            Err(error) if is_logged && 1 < count && depends_on_commands(&error) => {
+                Outcome::TooLarge(count.div_ceil(4))
+            }
+            Err(error) => Outcome::Failed(error),
+        };
+        match &outcome {
+            Outcome::Answered(outputs) => port.took(&calls, outputs, client, started.elapsed()),
+            Outcome::Failed(_) => port.took(&calls, &[], client, started.elapsed()),
+            Outcome::TooLarge(_) => {}
         }
         self.commands.iter_mut().zip(calls).for_each(|(command, call)| command.call = call);
-        if has_overflow {
-            answered = answered.map(|outputs| vec![concatenate(outputs)]);
-        }
-        (self, answered)
+        (self, outcome)
     }
+}
 
-    /// Whether it was refused as a whole, though some of its commands might succeed alone.
-    pub(super) fn must_be_divided(&self, error: &RequestError) -> bool {
-        self.writes() && 1 < self.commands.len() && depends_on_commands(error)
-    }
+/// Turns the error of an aborted transaction into that of the call which caused it.
+fn cause(aborted: &str) -> Output {
+    let why = aborted.split_once(": ").map_or(aborted, |(_, why)| why);
+    Output::Failed(if why.starts_with(limit::MEMORY) {
+        why.to_owned()
+    } else {
+        format!("ERR {why}")
+    })
 }
 
 /// Whether an error is about the commands that were sent, rather than the shard's availability.
@@ -160,18 +200,23 @@ fn name(call: &Call) -> &'static str {
     Operation::numbered(call.operation).map_or("", |operation| operation.name)
 }
 
-/// Whether a call's reply is known to take a few bytes. Leaving one out only costs speed.
-pub(super) fn has_short_reply(call: &Call) -> bool {
+/// Returns about how large a call's reply can be; 0 if it takes a few bytes. Leaving an operation out only costs speed.
+pub(super) fn reply_bytes_max(call: &Call) -> usize {
+    let gets = || call.words.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
     match name(call) {
-        "SET" => !call.words.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET")),
+        "SET" if !gets() => 0,
+        "SET" | "GET" | "GETSET" | "GETDEL" | "GETEX" | "HGET" | "LMOVE" | "RPOPLPUSH" => {
+            limits::VALUE_BYTES_MAX
+        }
+        "LPOP" | "RPOP" | "SPOP" if call.words.len() == 1 => limits::VALUE_BYTES_MAX,
         "SETEX" | "PSETEX" | "SETNX" | "MSET" | "MSETNX" | "APPEND" | "SETBIT" | "SETRANGE"
         | "INCR" | "INCRBY" | "DECR" | "DECRBY" | "STRLEN" | "PFADD" | "BF.ADD" | "DEL"
         | "UNLINK" | "EXISTS" | "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" | "PERSIST"
         | "TTL" | "PTTL" | "RENAME" | "RESTORE" | "HSET" | "HMSET" | "HSETNX" | "HDEL"
         | "HINCRBY" | "HLEN" | "LPUSH" | "RPUSH" | "LTRIM" | "LLEN" | "SADD" | "SREM" | "SCARD"
         | "SISMEMBER" | "ZADD" | "ZINCRBY" | "ZREM" | "ZCARD" | "ZSCORE" | "ZREMRANGEBYRANK"
-        | "ZREMRANGEBYSCORE" | "XADD" | "XACK" | "XDEL" | "XTRIM" | "XLEN" => true,
-        _ => false,
+        | "ZREMRANGEBYSCORE" | "XADD" | "XACK" | "XDEL" | "XTRIM" | "XLEN" => 0,
+        _ => limits::ANSWER_BYTES_MAX,
     }
 }
 

@@ -9,6 +9,10 @@
 //! Up to [`SMALL_BYTES`] of each are not counted. While others wait for a budget, a client that holds some of it must
 //! keep sending or reading ([`Held::is_stalling`]). Time spent waiting for the node never counts against a client.
 //!
+//! The reply to a write cannot be dropped, and its size is not known beforehand. One that finds no room counts as
+//! overdraft, and once that is large, such writes reserve their room first. With a memory limit, only so many are in
+//! flight at once ([`Held::begin_write`]).
+//!
 //! # No deadlock
 //!
 //! A reservation grows step by step, so all holders of a pool may be waiting for more of it. Each therefore also waits
@@ -51,6 +55,7 @@ pub(super) struct Capacity {
     commands: Arc<Budget>,
     replies: Arc<Budget>,
     parked: Arc<Budget>,
+    in_flight: Option<Pool>,
     /// Bytes of replies that found no room and cannot be dropped, because their commands have been applied.
     overdraft_bytes: AtomicUsize,
 }
@@ -96,11 +101,12 @@ impl Capacity {
             let overflows = Arc::new(Semaphore::new(overflows.min(OVERFLOWS_MAX)));
             Arc::new(Budget { pool: pool.clone(), overflows, waiting: AtomicUsize::new(0) })
         };
-        let Memory { redis, redis_replies, redis_parked, .. } = memory;
+        let Memory { redis, redis_replies, redis_parked, redis_in_flight, .. } = memory;
         Self {
             commands: budget(redis, redis.bytes / COMMAND_BYTES_MAX),
             replies: budget(redis_replies, redis_replies.bytes / (4 * limits::ANSWER_BYTES_MAX)),
             parked: budget(redis_parked, 0),
+            in_flight: redis_in_flight.clone(),
             overdraft_bytes: AtomicUsize::new(0),
         }
     }
@@ -278,6 +284,18 @@ impl Held {
     /// Waits until there is room for `bytes` in total for replies.
     pub(super) async fn wait_to_keep(&mut self, bytes: usize) -> Result<(), Disconnected> {
         self.replies.resize(bytes.min(CLIENT_REPLIES_BYTES_MAX), &self.client).await
+    }
+
+    /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The permit must be dropped once these are
+    /// counted, and before anything waits for the client.
+    pub(super) async fn begin_write(
+        &self,
+        reply_bytes_max: impl FnOnce() -> usize,
+    ) -> Option<OwnedSemaphorePermit> {
+        let pool = self.capacity.in_flight.as_ref()?;
+        let permits = Some(permits_for(reply_bytes_max())).filter(|permits| 0 < *permits)?;
+        let permit = Arc::clone(&pool.permits).acquire_many_owned(narrow(permits)).await;
+        Some(permit.expect("it is never closed"))
     }
 
     /// Whether a write that may have a large reply must reserve room for it first.

@@ -17,7 +17,7 @@ use steadfast_raft::command::call::{Call, Output};
 use steadfast_raft::limits;
 use steadfast_raft::node::api::RequestError;
 
-use super::batch::{Batch, Executed, Pending, Sender, depends_on_commands};
+use super::batch::{Batch, Outcome, Pending, Sender, WriteBounds, depends_on_commands};
 use super::capacity::{CLIENT_REPLIES_BYTES_MAX, Held, SMALL_BYTES};
 use super::port::Port;
 use super::reply::{Answers, Protocol};
@@ -115,13 +115,20 @@ impl Pipeline {
         self.bytes
     }
 
+    /// Estimates the replies that the next round can get from the log, up to those of one batch.
+    pub(super) fn logged_reply_bytes_max(&self) -> usize {
+        let logged = self.waiting.iter().skip_while(|command| !command.writes);
+        logged.map(Pending::reply_bytes_max).sum::<usize>().min(limits::ANSWER_BYTES_MAX)
+    }
+
     /// Prepares a round while the reply budget is overdrawn. A reply from the log cannot be dropped, so a command whose
     /// reply may be large does not share a round with writes. Returns the bytes to reserve, if one runs next.
     pub(super) fn throttle(&mut self) -> Option<usize> {
         let first_write = self.waiting.iter().position(|command| command.writes)?;
-        let short = self.waiting[first_write..].iter().position(|it| !it.has_short_reply())?;
-        self.width = self.width.min((first_write + short).max(1));
-        (self.width == 1 && !self.waiting[0].has_short_reply()).then_some(limits::ANSWER_BYTES_MAX)
+        let long = self.waiting[first_write..].iter().position(|it| 0 < it.reply_bytes_max())?;
+        self.width = self.width.min((first_write + long).max(1));
+        (self.width == 1 && 0 < self.waiting[0].reply_bytes_max())
+            .then_some(limits::ANSWER_BYTES_MAX)
     }
 
     /// Executes the commands that can run now.
@@ -139,9 +146,7 @@ impl Pipeline {
         } else {
             join_all(batches.into_iter().map(|it| it.execute(port, sender))).await
         };
-        let is_partial = |(batch, result): &Executed| {
-            result.as_ref().is_ok_and(|outputs| outputs.len() < batch.commands.len())
-        };
+        let is_partial = |(batch, outcome): &(Batch, Outcome)| matches!(outcome, Outcome::Answered(outputs) if outputs.len() < batch.commands.len());
         let goes_on = executed.iter().any(is_partial);
         self.settle(executed, port, held)?;
         if goes_on {
@@ -155,6 +160,10 @@ impl Pipeline {
     fn next_batches(&mut self, port: &Port) -> Vec<Batch> {
         let is_first_round = self.waiting.len() == self.answers.len();
         let shard_of = port.node.slot_map();
+        let bounds = WriteBounds {
+            commands_max: self.writes_max,
+            takes_reads: port.node.aborts_transactions(),
+        };
         let mut batches: Vec<Batch> = Vec::new();
         let mut later = Vec::new();
         for command in self.waiting.drain(..self.width.min(self.waiting.len())) {
@@ -164,7 +173,7 @@ impl Pipeline {
                     batches.insert(at, Batch::new(shard));
                     at
                 });
-            later.extend(batches[at].push(command, self.writes_max));
+            later.extend(batches[at].push(command, bounds));
         }
         later.extend(batches.iter_mut().flat_map(Batch::take_trailing_reads));
         // Reads are much quicker than writes. If writes follow them, let those of all shards share one wait for the disk.
@@ -186,26 +195,26 @@ impl Pipeline {
     /// Records a round's results.
     fn settle(
         &mut self,
-        executed: Vec<Executed>,
+        executed: Vec<(Batch, Outcome)>,
         port: &Port,
         held: &mut Held,
     ) -> Result<(), NoRoom> {
         let mut found = Vec::new();
-        for (batch, result) in executed {
-            match result {
-                Ok(outputs) if batch.writes() => {
+        for (batch, outcome) in executed {
+            match outcome {
+                Outcome::Answered(outputs) if batch.writes() => {
                     self.has_written = true;
                     if batch.commands.len() == self.writes_max {
                         self.writes_max = limits::BATCH_CALLS_MAX.min(2 * self.writes_max);
                     }
                     self.take(batch, outputs);
                 }
-                Ok(outputs) => found.push((batch, outputs)),
-                Err(error) if batch.must_be_divided(&error) => {
-                    self.writes_max = self.writes_max.min(batch.commands.len() / 2);
+                Outcome::Answered(outputs) => found.push((batch, outputs)),
+                Outcome::TooLarge(commands_max) => {
+                    self.writes_max = self.writes_max.min(commands_max);
                     self.requeue(batch.commands);
                 }
-                Err(error) => self.fail(batch, &error, port),
+                Outcome::Failed(error) => self.fail(batch, &error, port),
             }
         }
         let outputs = || found.iter().flat_map(|(_, outputs)| outputs);

@@ -75,6 +75,7 @@ where
         let most = limits::BATCH_CALLS_MAX;
         return Ok(Output::Failed(format!("ERR a client waits for {most} keys at most")));
     }
+    session.port.lines.pace(wait.awaited.len()).await;
     // Slices would pin the whole read buffer.
     let words = call.words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
     let call = Call { operation: call.operation, words };
@@ -142,12 +143,28 @@ impl Pop {
         }
         // Flush earlier replies before blocking.
         wire.send(0).await?;
-        let place = match Place::new(&self.port, &self.wait) {
+        let place = match Place::join(&self.port, &self.wait).await {
             Ok(place) => place,
             Err(why) => return Ok(why.into()),
         };
+        let answer = self.block(&place, until, session, wire).await;
+        place.leave().await;
+        answer
+    }
+
+    /// Waits in the queues until it has popped or its wait ends.
+    async fn block<S>(
+        &mut self,
+        place: &Place,
+        until: Option<Instant>,
+        session: &mut Session,
+        wire: &mut Wire<S>,
+    ) -> Result<Output, Disconnected>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
         loop {
-            let call = match self.next(&place, until, session, wire).await? {
+            let call = match self.next(place, until, session, wire).await? {
                 Event::Turn(key) => self.call.of_one(&key),
                 Event::Ended(answer) => return Ok(answer),
                 Event::TimeUp if self.saw_nothing => return Ok(Output::Nil),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use steadfast_raft::command::call::{Call, Output};
 use steadfast_raft::data::Operation;
+use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{RequestError, Route};
 use steadfast_raft::types::Slot;
@@ -74,6 +75,12 @@ impl Port {
         let mut stats = self.stats();
         stats.took(calls, client, at_ms, took);
         calls.iter().zip(outputs).for_each(|(call, output)| stats.found(call, output));
+    }
+
+    /// Catches up with the function libraries, from which an `FCALL` takes its code when it is parsed.
+    pub(super) async fn sync_libraries(&self) -> Result<(), Output> {
+        let synced = self.node.sync_libraries(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+        synced.map_err(|error| self.failure(&error, None, false))
     }
 
     /// Returns the error reply for a command on this slot. A read-only command never has an unknown outcome.

@@ -24,7 +24,7 @@ use super::port::Port;
 use super::reply::{Protocol, count, map, text};
 use super::split::{Split, split};
 use super::subscriptions::{Change, Subscriptions};
-use super::transaction::Transaction;
+use super::transaction::{Transaction, is_fcall, is_publish};
 use super::{about, acl, cluster, functions, info, keys, permissions, pop, scan, subscriptions};
 use crate::access::audit::Actor;
 use crate::access::{self, Login, LoginError};
@@ -157,8 +157,21 @@ impl Session {
     ) -> Result<(), Disconnected> {
         self.log_out_if_revoked();
         let mut pipeline = Pipeline::default();
+        let mut libraries_synced = None;
         for request in requests {
             let dispatch = match request {
+                Request::Command(words) if is_fcall(&words[0]) && !self.needs_login() => {
+                    // Once is enough: all these requests arrived before.
+                    if libraries_synced.is_none() {
+                        libraries_synced = Some(Box::pin(self.port.sync_libraries()).await);
+                    }
+                    if let Some(Err(failed)) = &libraries_synced {
+                        self.transaction.abort();
+                        pipeline.answered(failed.clone());
+                        continue;
+                    }
+                    self.dispatch(words)
+                }
                 Request::Command(words) => self.dispatch(words),
                 Request::TooLarge { name } => self.too_large(&name),
             };
@@ -204,9 +217,11 @@ impl Session {
     ) -> Result<(), Disconnected> {
         while !pipeline.is_executed() {
             wire.send_if_large(pipeline.bytes()).await?;
+            let mut in_flight = wire.held.begin_write(|| pipeline.logged_reply_bytes_max()).await;
             if wire.held.is_overdrawn()
                 && let Some(bytes) = pipeline.throttle()
             {
+                in_flight = None;
                 wire.held.wait_to_keep(pipeline.bytes() + bytes).await?;
             }
             // A stale read could miss a write of its own pipeline, or a change that `WATCH` has already seen.
@@ -215,6 +230,7 @@ impl Session {
                 if must_be_fresh { Consistency::Linearizable } else { self.consistency };
             let sender = Sender { client: &self.client, node: &self.login.node, consistency };
             let round = pipeline.round(&self.port, sender, &mut wire.held).await;
+            drop(in_flight);
             wire.has_written |= pipeline.has_written();
             pipeline.write_replies(&mut wire.answers, self.protocol);
             if let Err(NoRoom(bytes)) = round {
@@ -234,10 +250,15 @@ impl Session {
     ) -> Result<(), Disconnected> {
         let is = |name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
         wire.send_if_large(0).await?;
-        if wire.held.is_overdrawn()
-            && (is("KEYS") || is("SCAN") || is("EXEC") && self.transaction.may_have_long_reply())
-        {
-            wire.held.wait_to_keep(limits::ANSWER_BYTES_MAX).await?;
+        let reply_bytes_max = match () {
+            () if is("EXEC") => self.transaction.reply_bytes_max(),
+            () if is("KEYS") => limits::ANSWER_BYTES_MAX,
+            () => 0,
+        };
+        let mut in_flight = wire.held.begin_write(|| reply_bytes_max).await;
+        if 0 < reply_bytes_max && wire.held.is_overdrawn() {
+            in_flight = None;
+            wire.held.wait_to_keep(reply_bytes_max).await?;
         }
         // Check again: the client controls how long it has taken to get here.
         if let Err(why) = self.permit(words) {
@@ -250,11 +271,12 @@ impl Session {
         } else {
             let writes = is("EXEC")
                 || self.is_free()
-                    && (is("PUBLISH") || is("SPUBLISH") || permissions::audited(words).is_some());
+                    && (is_publish(&words[0]) || permissions::audited(words).is_some());
             let answer = self.command(words).await;
             wire.has_written |= writes && may_be_applied(&answer);
             self.reply(&answer, is("EXEC"), wire);
         }
+        drop(in_flight);
         self.port.stats().answered();
         Ok(())
     }

@@ -9,13 +9,12 @@ use steadfast_raft::data::args::Arity;
 use steadfast_raft::data::{Failure, Keys, Operation};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
-use steadfast_raft::node::api::Consistency;
-use steadfast_raft::node::call::CROSSSLOT;
-use steadfast_raft::types::{Key, Revision, Slot};
+use steadfast_raft::node::call::{CROSSSLOT, Transacted, Watched};
+use steadfast_raft::types::{Key, Slot};
 use tokio::time::Instant;
 
 use super::about;
-use super::batch::has_short_reply;
+use super::batch::reply_bytes_max;
 use super::capacity::Reservation;
 use super::parser::memory_bytes;
 use super::port::Port;
@@ -25,6 +24,7 @@ const WATCHED_MEMORY_BYTES: usize = 128;
 /// Room left for it in a log entry, besides its name.
 const WATCHED_ENTRY_BYTES: usize = 10;
 
+const TOO_LONG: &str = "ERR the transaction is too long";
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_FAILED: &str =
     "EXECABORT Transaction discarded because a WATCH before it failed; start again with WATCH";
@@ -35,7 +35,7 @@ const NO_MEMORY: &str = "EXECABORT Transaction discarded because the node has no
 #[derive(Debug)]
 pub(super) struct Transaction {
     queue: Option<Queue>,
-    watched: Vec<(Key, Revision)>,
+    watched: Vec<Watched>,
     /// The bytes of their names.
     watched_bytes: usize,
     failed_watches: FailedWatches,
@@ -55,6 +55,8 @@ enum FailedWatches {
 #[derive(Debug, Default)]
 struct Queue {
     calls: Vec<Call>,
+    /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
+    functions: Vec<(usize, Vec<Bytes>)>,
     own: OwnCommands,
     /// Their bytes in a log entry.
     entry_bytes: usize,
@@ -82,9 +84,10 @@ impl Transaction {
         !self.watched.is_empty()
     }
 
-    /// Whether the reply to `EXEC` may be large.
-    pub(super) fn may_have_long_reply(&self) -> bool {
-        self.queue.as_ref().is_some_and(|queue| !queue.calls.iter().all(has_short_reply))
+    /// Returns about how large the reply to `EXEC` can be; 0 if it is short.
+    pub(super) fn reply_bytes_max(&self) -> usize {
+        let calls = self.queue.iter().flat_map(|queue| &queue.calls);
+        calls.map(reply_bytes_max).sum::<usize>().min(limits::ANSWER_BYTES_MAX)
     }
 
     /// Answers `MULTI`.
@@ -127,6 +130,13 @@ impl Transaction {
         }
     }
 
+    /// Returns the room that the watched keys leave in a log entry.
+    fn calls_bytes_max(&self) -> usize {
+        limits::TRANSACTION_BYTES_MAX
+            - self.watched_bytes
+            - WATCHED_ENTRY_BYTES * self.watched.len()
+    }
+
     fn memory_bytes(&self) -> usize {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.memory_bytes);
         queued + self.watched_bytes + WATCHED_MEMORY_BYTES * self.watched.len()
@@ -163,7 +173,7 @@ impl Transaction {
         let fail = |why: &str| Output::Failed(why.to_owned());
         for key in keys {
             // The first sight of a key counts.
-            if self.watched.iter().any(|(watched, _)| watched.as_bytes() == key) {
+            if self.watched.iter().any(|watched| watched.key.as_bytes() == key) {
                 continue;
             }
             if self.watched.len() == limits::TRANSACTION_ITEMS_MAX {
@@ -178,9 +188,8 @@ impl Transaction {
                 ));
             }
             let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-            let read = port.node.get(key.clone(), Consistency::Linearizable, deadline).await;
-            let read = read.map_err(|error| port.failure(&error, Some(slot), false))?;
-            self.watched.push((key, read.found.map_or(Revision(0), |found| found.revision)));
+            let watched = port.node.watch_key(key, deadline).await;
+            self.watched.push(watched.map_err(|error| port.failure(&error, Some(slot), false))?);
             self.watched_bytes += key_bytes;
         }
         Ok(())
@@ -199,6 +208,12 @@ impl Transaction {
     }
 
     fn try_enqueue(&mut self, port: &Port, words: &[Bytes]) -> Result<(), Failure> {
+        if is_publish(&words[0])
+            && words.get(1).is_some_and(|it| limits::CHANNEL_BYTES_MAX < it.len())
+        {
+            // It would fail only after the other commands have run.
+            return Err("ERR the channel's name is too long".into());
+        }
         // Slices would pin whole read buffers.
         let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
         let call = (!is_for_later(words)).then(|| port.node.parse(&words[0], copy(&words[1..])));
@@ -208,6 +223,7 @@ impl Transaction {
             Some(_) => why,
             None => about::unanswered(port, words),
         })?;
+        let calls_bytes_max = self.calls_bytes_max();
         let queue = self.queue.as_mut().ok_or("ERR there is no transaction")?;
         if queue.aborted.is_some() {
             return Ok(());
@@ -215,13 +231,14 @@ impl Transaction {
         let place = queue.calls.len() + queue.own.len();
         let own_bytes = || words.iter().map(Bytes::len).sum();
         queue.entry_bytes += call.as_ref().map_or_else(own_bytes, Call::bytes);
-        let watched_bytes = self.watched_bytes + WATCHED_ENTRY_BYTES * self.watched.len();
-        if place == limits::BATCH_CALLS_MAX
-            || limits::TRANSACTION_BYTES_MAX < queue.entry_bytes + watched_bytes
-        {
-            return Err("ERR the transaction is too long".into());
+        if place == limits::BATCH_CALLS_MAX || calls_bytes_max < queue.entry_bytes {
+            return Err(TOO_LONG.into());
         }
         queue.memory_bytes += memory_bytes(call.as_ref().map_or(words, |call| &call.words));
+        if call.is_some() && is_fcall(&words[0]) {
+            queue.functions.push((queue.calls.len(), copy(&words[..2])));
+            queue.memory_bytes += memory_bytes(&words[..2]);
+        }
         match call {
             Some(call) => queue.calls.push(call),
             None => queue.own.push((place, copy(words))),
@@ -236,9 +253,10 @@ impl Transaction {
         node: &Node,
     ) -> Result<(Vec<Output>, OwnCommands), Output> {
         let fail = |why: &str| Output::Failed(why.to_owned());
-        let Queue { calls, own, aborted, .. } =
+        let Queue { mut calls, functions, own, aborted, .. } =
             self.queue.take().ok_or_else(|| fail("ERR EXEC without MULTI"))?;
         let is_unguarded = self.failed_watches != FailedWatches::None;
+        let calls_bytes_max = self.calls_bytes_max();
         let watched = std::mem::take(&mut self.watched);
         self.unwatch();
         if let Some(why) = aborted.or(is_unguarded.then_some(WATCH_FAILED)) {
@@ -247,7 +265,13 @@ impl Transaction {
         if calls.is_empty() && watched.is_empty() {
             return Ok((Vec::new(), own));
         }
-        let keys = watched.iter().map(|(key, _)| key.as_bytes());
+        if !functions.is_empty() {
+            port.sync_libraries().await?;
+            reload_functions(node, &mut calls, functions, calls_bytes_max).map_err(|why| {
+                fail(&format!("EXECABORT Transaction discarded because of: {why}"))
+            })?;
+        }
+        let keys = watched.iter().map(|watched| watched.key.as_bytes());
         let slots = keys.chain(calls.iter().flat_map(Call::keys)).map(Slot::of_bytes);
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.keeps_keys_together() {
@@ -255,12 +279,40 @@ impl Transaction {
             return Err(fail(&format!("{CROSSSLOT}: {what_to_do}")));
         }
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        match node.run_if(watched, calls, deadline).await {
-            // Without outputs, a watched key has changed.
-            Ok(done) => done.outputs.map(|outputs| (outputs, own)).ok_or(Output::Nil),
+        match node.transact(watched, calls, deadline).await {
+            Ok(Transacted::Ran(outputs)) => Ok((outputs, own)),
+            Ok(Transacted::WatchedKeyChanged) => Err(Output::Nil),
+            Ok(Transacted::Aborted(why)) => Err(why.into()),
             Err(error) => Err(port.failure(&error, slots.first().copied(), true)),
         }
     }
+}
+
+/// Replaces the code of queued `FCALL`s by the current one.
+fn reload_functions(
+    node: &Node,
+    calls: &mut [Call],
+    functions: Vec<(usize, Vec<Bytes>)>,
+    calls_bytes_max: usize,
+) -> Result<(), Failure> {
+    let mut bytes: usize = calls.iter().map(Call::bytes).sum();
+    for (index, head) in functions {
+        let call = node.parse(&head[0], [&head[1..], &calls[index].words[1..]].concat())?;
+        bytes = bytes - calls[index].bytes() + call.bytes();
+        if calls_bytes_max < bytes {
+            return Err(TOO_LONG.into());
+        }
+        calls[index] = call;
+    }
+    Ok(())
+}
+
+pub(super) fn is_fcall(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"FCALL") || name.eq_ignore_ascii_case(b"FCALL_RO")
+}
+
+pub(super) fn is_publish(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"PUBLISH") || name.eq_ignore_ascii_case(b"SPUBLISH")
 }
 
 fn hash(keys: &[Bytes]) -> u64 {
@@ -286,7 +338,7 @@ fn is_for_later(words: &[Bytes]) -> bool {
 /// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
 /// here, as for a limit, must abort the transaction instead: its client counts on all of it.
 fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
-    const ALSO_IN_REDIS: [&str; 13] = [
+    const ALSO_IN_REDIS: [&str; 14] = [
         "ERR syntax error",
         "ERR value is not",
         "ERR value is out of range",
@@ -300,6 +352,7 @@ fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
         "ERR Invalid stream ID",
         "ERR Invalid IDLETIME",
         "ERR Invalid FREQ",
+        "ERR source and destination",
     ];
     let has_arity = |(_, operation): (u16, &Operation)| {
         operation.keys != Keys::NONE && Arity::of(operation.words).allows(words.len() - 1)

@@ -18,6 +18,7 @@
 //!    from another key.
 //! 3. Few watches check at once, and notified ones do not wait for the others: however many keys are awaited, they do
 //!    not crowd out other clients' reads.
+//! 4. Clients with many keys join and leave in steps, one at a time, so the thread's other tasks wait for one step only.
 //!
 //! [`Node::wait_for_many`]: steadfast_raft::node::Node::wait_for_many
 
@@ -50,6 +51,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Most concurrent checks by notified watches, and as many by the others.
 const VISITS_MAX: usize = 128;
+/// Most keys that a client joins or leaves without yielding.
+const STEP_KEYS_MAX: usize = 64;
 
 /// A port's blocked clients.
 #[derive(Debug)]
@@ -57,12 +60,14 @@ pub(super) struct WaitQueues {
     all: Mutex<All>,
     urgent_looks: Semaphore,
     routine_looks: Semaphore,
+    /// Taken for each step of a client with many keys.
+    step: Semaphore,
 }
 
 impl Default for WaitQueues {
     fn default() -> Self {
         let [urgent_looks, routine_looks] = [VISITS_MAX; 2].map(Semaphore::new);
-        Self { all: Mutex::default(), urgent_looks, routine_looks }
+        Self { all: Mutex::default(), urgent_looks, routine_looks, step: Semaphore::new(1) }
     }
 }
 
@@ -77,7 +82,7 @@ struct All {
     lines: BTreeMap<Awaited, Line>,
     /// The clients that have a turn, and on which key.
     turns: BTreeMap<u64, Awaited>,
-    /// Clients that are being sent output, which they can delay at will: others do not wait for them.
+    /// Clients that are being sent output, or join or leave in steps: others do not wait for them.
     busy: BTreeSet<u64>,
 }
 
@@ -99,6 +104,9 @@ struct Line {
 pub(super) struct Place {
     port: Arc<Port>,
     number: u64,
+    /// How many keys it counts for.
+    keys: usize,
+    /// The queues that it is in.
     awaited: Vec<Awaited>,
     wakeup: Arc<Notify>,
 }
@@ -114,10 +122,24 @@ impl WaitQueues {
         self.all().lines.contains_key(awaited)
     }
 
+    /// Returns how many keys are awaited.
+    #[cfg(test)]
+    pub(super) fn queues(&self) -> usize {
+        self.all().lines.len()
+    }
+
     /// Returns how many turns there have been.
     #[cfg(test)]
     pub(super) fn turns_given(&self) -> usize {
         self.all().turns_given
+    }
+
+    /// Lets other tasks run before a step of a client that waits for so many keys, if they are many.
+    pub(super) async fn pace(&self, keys: usize) {
+        if STEP_KEYS_MAX < keys {
+            let _step = self.step.acquire().await;
+            yield_now().await;
+        }
     }
 
     /// Gives turns to the earliest waiters, one per item.
@@ -165,6 +187,21 @@ impl All {
         }
     }
 
+    /// Removes a client from these queues, and ends its turn.
+    fn leave(&mut self, number: u64, queues: &[Awaited]) {
+        self.end_turn(number);
+        for awaited in queues {
+            let Some(line) = self.lines.get_mut(awaited) else { continue };
+            line.waiting.remove(&number);
+            // It may have been passed over while it had a turn elsewhere.
+            line.look.notify_one();
+            if line.waiting.is_empty() {
+                line.watch.abort();
+                self.lines.remove(awaited);
+            }
+        }
+    }
+
     fn end_turn(&mut self, number: u64) {
         self.let_next_start(number);
         let awaited = self.turns.remove(&number);
@@ -177,17 +214,35 @@ impl All {
 
 impl Place {
     /// Joins the queues.
-    pub(super) fn new(port: &Arc<Port>, wait: &Wait) -> Result<Self, Failure> {
+    pub(super) async fn join(port: &Arc<Port>, wait: &Wait) -> Result<Self, Failure> {
+        let mut place = Self::reserve(port, wait.awaited.len())?;
+        for step in wait.awaited.chunks(STEP_KEYS_MAX) {
+            port.lines.pace(wait.awaited.len()).await;
+            place.add(step);
+        }
+        port.lines.all().busy.remove(&place.number);
+        Ok(place)
+    }
+
+    fn reserve(port: &Arc<Port>, keys: usize) -> Result<Self, Failure> {
         let mut all = port.lines.all();
-        if PLACES_PER_CONNECTION * (port.clients_max as usize) < all.places + wait.awaited.len() {
+        if PLACES_PER_CONNECTION * (port.clients_max as usize) < all.places + keys {
             return Err("ERR clients of this node wait for too many keys already".into());
         }
         all.last += 1;
         all.clients += 1;
-        all.places += wait.awaited.len();
-        let (number, wakeup) = (all.last, Arc::new(Notify::new()));
-        let awaited = wait.awaited.clone();
-        for awaited in &awaited {
+        all.places += keys;
+        let (number, awaited) = (all.last, Vec::with_capacity(keys));
+        if STEP_KEYS_MAX < keys {
+            all.busy.insert(number);
+        }
+        Ok(Self { port: Arc::clone(port), number, keys, awaited, wakeup: Arc::default() })
+    }
+
+    fn add(&mut self, step: &[Awaited]) {
+        let (port, mut all) = (&self.port, self.port.lines.all());
+        self.awaited.extend_from_slice(step);
+        for awaited in step {
             let line = all.lines.entry(awaited.clone()).or_insert_with(|| {
                 let look = Arc::new(Notify::new());
                 let watch = spawn(watch(Arc::clone(port), awaited.clone(), Arc::clone(&look)));
@@ -197,10 +252,17 @@ impl Place {
             if !line.waiting.is_empty() {
                 line.look.notify_one();
             }
-            line.waiting.insert(number, Arc::clone(&wakeup));
+            line.waiting.insert(self.number, Arc::clone(&self.wakeup));
         }
-        drop(all);
-        Ok(Self { port: Arc::clone(port), number, awaited, wakeup })
+    }
+
+    /// Leaves the queues in steps. Dropping it leaves them at once.
+    pub(super) async fn leave(mut self) {
+        while STEP_KEYS_MAX < self.awaited.len() {
+            self.step_aside(self.port.lines.pace(self.keys)).await;
+            let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
+            self.port.lines.all().leave(self.number, &step);
+        }
     }
 
     /// Waits for a turn, and returns the key that has something.
@@ -246,20 +308,10 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut all = self.port.lines.all();
-        all.end_turn(self.number);
+        all.leave(self.number, &self.awaited);
         all.busy.remove(&self.number);
         all.clients -= 1;
-        all.places -= self.awaited.len();
-        for awaited in &self.awaited {
-            let Some(line) = all.lines.get_mut(awaited) else { continue };
-            line.waiting.remove(&self.number);
-            // It may have been passed over while it had a turn elsewhere.
-            line.look.notify_one();
-            if line.waiting.is_empty() {
-                line.watch.abort();
-                all.lines.remove(awaited);
-            }
-        }
+        all.places -= self.keys;
     }
 }
 

@@ -108,13 +108,36 @@ fn random_pipelines_equal_their_commands_one_by_one() {
 fn reads_between_writes_share_their_round() {
     with_port(1, async |port| {
         let mut client = Client::connect(&port);
-        let started = Instant::now();
-        assert_eq!(client.ask("SET a 0").await, "+OK");
-        let (one_write, started) = (started.elapsed(), Instant::now());
         let expected: String =
             (1..=300).map(|n| format!(":{n}\r\n${}\r\n{n}\r\n", n.to_string().len())).collect();
-        assert_eq!(client.exchange(&"INCR a\r\nGET a\r\n".repeat(300)).await, expected);
-        assert!(started.elapsed() <= 5 * one_write, "{:?} and {one_write:?}", started.elapsed());
+        let commands = "INCR a\r\nGET a\r\n".repeat(300);
+        let (replies, seen) = mutations_during(&port, client.exchange(&commands)).await;
+        assert_eq!(replies, expected);
+        // Between rounds, another client would see the counter on its way.
+        assert!(seen.iter().all(|it| [0, 300].contains(it)), "{seen:?}");
+    });
+}
+
+#[test]
+fn replies_too_large_for_one_batch_fail_no_command() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        let value = |n: u32| n.to_string().repeat(700_000);
+        let bulk = |n| format!("$700000\r\n{}\r\n", value(n));
+        let pushes: String = (0..8).map(|n| encode(&["RPUSH", "list", &value(n)])).collect();
+        client.exchange(&(pushes + &encode(&["SET", "a", &value(9)]))).await;
+        let reads: String = (1..=8).map(|n| format!(":{n}\r\n{}", bulk(9))).collect();
+        assert!(client.exchange(&"INCR n\r\nGET a\r\n".repeat(8)).await == reads);
+        let pops: String = (0..8).map(bulk).collect();
+        assert!(client.exchange(&"LPOP list\r\n".repeat(8)).await == pops);
+        // Scripts share a limit on their writes.
+        let script = encode(&[
+            "EVAL",
+            "return redis.call('SET', KEYS[1], redis.call('GET', 'a'))",
+            "1",
+            "b",
+        ]);
+        assert_eq!(client.exchange(&script.repeat(5)).await, "+OK\r\n".repeat(5));
     });
 }
 
@@ -124,6 +147,24 @@ async fn mutations(port: &Port) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(1);
     let read = port.node.run(&mut calls, Consistency::Linearizable, deadline).await;
     read.expect("it serves").facts.applied.0
+}
+
+/// Runs `work`, and returns the numbers of new mutations that a reader sees meanwhile, and last after it.
+async fn mutations_during<T>(port: &Port, work: impl Future<Output = T>) -> (T, Vec<u64>) {
+    let (before, mut seen) = (mutations(port).await, Vec::new());
+    let watch = async {
+        loop {
+            seen.push(mutations(port).await - before);
+            tokio::time::advance(Duration::from_micros(100)).await;
+        }
+    };
+    let done = tokio::select! {
+        done = work => done,
+        never = watch => never,
+    };
+    seen.push(mutations(port).await - before);
+    seen.dedup();
+    (done, seen)
 }
 
 #[test]
@@ -141,23 +182,9 @@ fn large_commands_about_many_slots_are_atomic_in_each() {
                 many.len(),
             ),
         ] {
-            let (before, command) = (mutations(&port).await, encode(&command));
-            let mut seen = Vec::new();
-            let watch = async {
-                loop {
-                    seen.push(mutations(&port).await - before);
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-            };
-            tokio::select! {
-                reply = writer.exchange(&command) => assert!(!reply.starts_with('-'), "{reply}"),
-                () = watch => {}
-            }
-            let all = mutations(&port).await - before;
-            assert!(
-                0 < all && seen.iter().all(|it| [0, all].contains(it)),
-                "{count} keys: {seen:?} of {all}"
-            );
+            let (reply, seen) = mutations_during(&port, writer.exchange(&encode(&command))).await;
+            assert!(!reply.starts_with('-'), "{reply}");
+            assert_eq!(seen.len(), 2, "{count} keys: {seen:?}");
         }
         // What cannot be atomic is refused as a whole.
         let mib = "v".repeat(1 << 20);

@@ -255,3 +255,32 @@ fn a_push_wakes_as_many_as_there_are_items() {
         assert_eq!(client.ask("LLEN q").await, ":0");
     });
 }
+
+#[test]
+fn clients_with_many_keys_join_and_leave_in_steps() {
+    with_port(1, async |port| {
+        let mut clients = Vec::new();
+        for n in 0..4 {
+            let mut client = Client::connect(&port);
+            let keys: String = (0..1_000).map(|key| format!(" q{n}.{key}")).collect();
+            client.send(format!("BLPOP{keys} 0\r\n")).await;
+            clients.push(client);
+        }
+        // As a task of its own, it gets its turn like any other.
+        let step_max = spawn(async move {
+            let (mut queues, mut step_max) = (0, 0);
+            for wanted in [4_000, 0] {
+                for _ in 0..2_000 {
+                    tokio::time::advance(Duration::from_micros(100)).await;
+                    step_max = port.lines.queues().abs_diff(queues).max(step_max);
+                    queues = port.lines.queues();
+                }
+                assert_eq!(queues, wanted);
+                clients.clear();
+            }
+            step_max
+        });
+        let step_max = step_max.await.expect("it ends");
+        assert!(step_max <= 256, "{step_max}");
+    });
+}

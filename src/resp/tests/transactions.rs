@@ -17,3 +17,40 @@ fn exec_does_not_run_after_a_failed_watch() {
         assert!(replies.ends_with("*2 :1 +OK"), "{replies}");
     });
 }
+
+#[test]
+fn a_limit_undoes_the_whole_transaction() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        client.exchange(&encode(&["RPUSH", "list", &"v".repeat(1 << 20)]).repeat(5)).await;
+        for over_limit in ["LRANGE list 0 -1", &format!("PUBLISH {} news", "c".repeat(2_000))] {
+            let replies = client
+                .ask(&format!("MULTI\r\n{over_limit}\r\nDEL list\r\nEXEC\r\nLLEN list"))
+                .await;
+            assert!(replies.contains("-EXECABORT") && replies.ends_with(":5"), "{replies}");
+        }
+    });
+}
+
+#[test]
+fn a_transaction_calls_a_function_as_of_exec() {
+    with_port(1, async |port| {
+        let [mut client, mut other] = [Client::connect(&port), Client::connect(&port)];
+        let load = |n: u32| {
+            let code = format!(
+                "#!lua name=lib\nredis.register_function('f', function(_, args) return {n} + args[1] end)"
+            );
+            encode(&["FUNCTION", "LOAD", "REPLACE", &code])
+        };
+        assert_eq!(other.exchange(&load(10)).await, "$3\r\nlib\r\n");
+        for (change, reply) in
+            [(load(20), "*2 :1 :25"), (encode(&["FUNCTION", "FLUSH"]), "-EXECABORT")]
+        {
+            client.send("MULTI\r\nINCR n\r\nFCALL f 1 n 5\r\n").await;
+            client.takes(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
+            other.exchange(&change).await;
+            let replies = client.ask("EXEC\r\nGET n").await;
+            assert!(replies.starts_with(reply) && replies.ends_with("$1 1"), "{replies}");
+        }
+    });
+}
