@@ -14,8 +14,9 @@ use steadfast_raft::data::{Failure, Operation};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::{Consistency, Route};
+use tokio::time::Instant;
 
-use super::problem::{forbidden, refused};
+use super::problem::{RequestKind, forbidden, refused, request_error};
 use super::{body, request};
 use crate::http::auth;
 use crate::http::query::{Name, Query};
@@ -51,21 +52,34 @@ impl Parameters {
     }
 }
 
-/// Reads the body.
-pub(super) fn parse(node: &Node, bytes: &[u8]) -> Result<Call, Box<Problem>> {
+/// Reads the body: the command's name and its arguments.
+pub(super) fn words(bytes: &[u8]) -> Result<Vec<Bytes>, Box<Problem>> {
     let words: Vec<Value> = body::parse(bytes, EXAMPLE)?;
     let words: Option<Vec<_>> = words.iter().map(bytes_of).collect();
-    let refuse = |why: String| {
-        refused(400, "bad-command", "The command cannot be carried out", why, EXAMPLE)
-    };
-    let Some(mut words) = words.filter(|words| !words.is_empty()) else {
-        return Err(refuse("a command is its name and its words: texts and numbers".to_owned()));
-    };
+    let words = words.filter(|words| !words.is_empty());
+    words.ok_or_else(|| refuse("a command is its name and its words: texts and numbers".to_owned()))
+}
+
+fn refuse(why: String) -> Box<Problem> {
+    refused(400, "bad-command", "The command cannot be carried out", why, EXAMPLE)
+}
+
+/// Makes a call of a name and its arguments.
+pub(super) async fn parse(
+    node: &Node,
+    mut words: Vec<Bytes>,
+    deadline: Instant,
+) -> Result<Call, Box<Problem>> {
     let rest = words.split_off(1);
     // Check the name as sent: parsing rewrites some commands into others.
     if let Some((number, _)) = Operation::named(&words[0]) {
         node.permit(|rights| rights.check(&Permission::of(number), []))
             .map_err(|denied| forbidden(denied.to_string()))?;
+    }
+    // Parsing copies the function's code from this node, which may have missed a replacement.
+    if [&b"FCALL"[..], b"FCALL_RO"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
+        let synced = Box::pin(node.sync_libraries(deadline)).await;
+        synced.map_err(|error| request_error(&error, RequestKind::Read, &node.status()))?;
     }
     node.parse(&words[0], rest).map_err(|Failure(why)| refuse(why.into_owned()))
 }

@@ -152,7 +152,8 @@ async fn run_command(app: &App, request: Request) -> Handled {
     let (head, body) = request.into_parts();
     let asked = command::Parameters::parse(&head.uri, &head.headers)?;
     let (node, deadline) = (app.node.via(asked.route), started + asked.timeout);
-    let call = command::parse(&node, &body::read(body, command::BODY_BYTES_MAX, deadline).await?)?;
+    let words = command::words(&body::read(body, command::BODY_BYTES_MAX, deadline).await?)?;
+    let call = command::parse(&node, words, deadline).await?;
     let wanted = if call.writes() { RequestKind::Write } else { RequestKind::Read };
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {
