@@ -404,7 +404,12 @@ pub(in crate::http) const CODES: &[Code] = &[
         "an import's `Content-Type` is not `application/x-ndjson`",
         "set that header",
     ),
-    code("not-ready", &[503], "`/readyz`: the node is not ready for requests", "`detail` says why"),
+    code(
+        "not-ready",
+        &[503],
+        "`/readyz`: the node is not ready for requests",
+        "`detail` says why; a node that is [catching up](operate.md#ready) needs only time",
+    ),
     code(
         "old-release",
         &[503],

@@ -90,7 +90,7 @@ fn raw_values_of_many_keys_are_their_bytes() {
         let answer = ManyAnswer { results: results.iter().copied().cloned().collect() };
         let keys = vec![b"k".to_vec(); results.len()];
         let output = Output::Data(Data::Many { keys, answer });
-        (printed(&output, Format::Raw, TERMINAL), output.exit())
+        (printed(&output, Format::Raw, PIPE), output.exit())
     };
     assert_eq!(raw(&[&bytes]), (b"\0\xff".to_vec(), Exit::Done));
     assert_eq!(raw(&[&absent]), (Vec::new(), Exit::NotFound));
@@ -104,7 +104,8 @@ fn command_reply_is_printed_part_by_part() {
         let output = Output::Data(Data::Commanded(Commanded { result, facts: facts() }));
         assert_eq!(printed(&output, Format::Table, PIPE), pipe);
         assert_eq!(printed(&output, Format::Table, TERMINAL), terminal);
-        assert_eq!(printed(&output, Format::Raw, TERMINAL), raw);
+        assert_eq!(printed(&output, Format::Raw, PIPE), raw);
+        assert!(!printed(&output, Format::Raw, TERMINAL).contains(&0x1b));
         assert_eq!((output.exit(), output.remarks().is_some()), (exit, exit != Exit::Done));
     };
     check(Word::Nil, b"", b"", b"", Exit::NotFound);
