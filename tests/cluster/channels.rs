@@ -2,18 +2,12 @@
 
 use crate::eventually;
 use crate::harness::Cluster;
-use crate::process::free;
-use crate::redis::Redis;
+use crate::redis::{Redis, open_redis_ports};
 
 /// Starts a cluster whose nodes serve Redis clients, and returns their ports.
 fn start() -> (Cluster, [u16; 3]) {
     let mut cluster = Cluster::found("");
-    let ports = [(); 3].map(|()| free().port());
-    for (node, port) in cluster.nodes.iter_mut().zip(ports) {
-        node.kill();
-        node.start_with(&["--redis", &format!("127.0.0.1:{port}")]);
-    }
-    cluster.wait_ready();
+    let ports = open_redis_ports(&mut cluster);
     (cluster, ports)
 }
 

@@ -16,7 +16,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::dev::Dev;
 use super::eventually;
-use super::process::PROGRAM;
+use super::harness::Cluster;
+use super::process::{PROGRAM, free};
 
 /// A connection. Answers are texts: `OK`, `1`, `[a, nil]`, `error ...`.
 pub(crate) struct Redis {
@@ -60,6 +61,67 @@ impl Redis {
             _ => rest.to_owned(),
         }
     }
+}
+
+/// Restarts the nodes with a Redis port each, and returns these.
+pub(crate) fn open_redis_ports(cluster: &mut Cluster) -> [u16; 3] {
+    let ports = [(); 3].map(|()| free().port());
+    for (node, port) in cluster.nodes.iter_mut().zip(ports) {
+        node.kill();
+        node.start_with(&["--redis", &format!("127.0.0.1:{port}")]);
+    }
+    cluster.wait_ready();
+    ports
+}
+
+#[test]
+fn readonly_is_fresh_under_watch_and_after_a_write() {
+    let mut cluster = Cluster::found("");
+    let ports = open_redis_ports(&mut cluster);
+    let mut client = Redis::connect(ports[cluster.followers()[0]]);
+    assert_eq!(client.ask("READONLY"), "OK");
+    let mut committed = 0;
+    for _ in 0..50 {
+        assert_eq!(client.ask("WATCH count"), "OK");
+        let seen = client.ask("GET count").parse().unwrap_or(0);
+        client.send(&format!("MULTI\r\nSET count {}\r\nEXEC\r\n", seen + 1));
+        let [.., executed] = [(); 3].map(|()| client.answer());
+        committed += i32::from(executed == "[OK]");
+    }
+    for _ in 0..50 {
+        committed += 1;
+        client.send("INCR count\r\nGET count\r\n");
+        assert_eq!([client.answer(), client.answer()], [committed; 2].map(|it| it.to_string()));
+    }
+}
+
+#[test]
+fn open_and_unread_transactions_stay_within_memory_limit() {
+    let mut cluster = Cluster::found_alone("memory_limit = \"256MiB\"\n", 1);
+    let ports = open_redis_ports(&mut cluster);
+    let leader = cluster.leader();
+    let mut writer = Redis::connect(ports[leader]);
+    let value = "v".repeat(5_000);
+    // Replies are built from these items, 3 MB each.
+    for _ in 0..60 {
+        writer.ask(&format!("RPUSH list{}", format!(" {value}").repeat(10)));
+    }
+    assert_eq!(writer.ask("LLEN list"), "600");
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900000\r\n{}\r\n", "v".repeat(900_000));
+    let open = format!("MULTI\r\n{set}{set}");
+    let unread = "MULTI\r\nLRANGE list 0 -1\r\nEXEC\r\n".repeat(3);
+    let mut clients: Vec<_> = (0..150).map(|_| Redis::connect(ports[leader])).collect();
+    for client in &mut clients {
+        client.send(&open);
+        assert_eq!([(); 3].map(|()| client.answer()), ["OK", "QUEUED", "QUEUED"]);
+    }
+    for client in &mut clients {
+        client.send(&format!("DISCARD\r\n{unread}"));
+    }
+    // It is in the log behind those that were let in.
+    assert_eq!(writer.ask("SET small 1"), "OK");
+    let peak_mib = cluster.nodes[leader].memory_bytes("VmHWM") >> 20;
+    assert!(peak_mib < 256, "{peak_mib} MiB");
 }
 
 #[test]
