@@ -71,6 +71,12 @@ impl Client {
         self.send_to(&self.endpoint(endpoint)?, &call, self.deadline(&call)).await?.json(false)
     }
 
+    /// Returns the cache statistics of the first node that answers.
+    pub(crate) async fn any_cache(&self) -> Result<CacheView, ClientError> {
+        let call = Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/cache".to_owned()) };
+        self.send(call).await?.json(false)
+    }
+
     /// Returns the largest or most used keys of the shards that the node at `endpoint` leads.
     pub async fn top_keys(
         &self,

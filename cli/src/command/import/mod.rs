@@ -17,11 +17,11 @@ use self::redis::server::Server;
 use self::source::{GZIP, Source, unpacked};
 use super::{CommandError, say, text};
 use crate::api::bulk::{ImportAnswer, Line};
-use crate::api::cluster::Warning;
 use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::data::Data;
 
+mod evictions;
 mod objects;
 mod progress;
 mod redis;
@@ -207,12 +207,10 @@ impl Import {
         bar: &ProgressBar,
         keeper: &ProgressFile,
     ) -> Result<Output, CommandError> {
-        let evicted_before = eviction_warning(client).await;
+        let before = evictions::warning(client).await;
         let imported = self.send_all(client, source, bar, keeper).await?;
         // Also with --quiet: keys that were reported as imported may be gone.
-        if let Some(evicted) = eviction_warning(client).await
-            && Some(&evicted) != evicted_before.as_ref()
-        {
+        if let Some(evicted) = evictions::since(client, before.as_ref()).await {
             say(&evicted.to_string());
         }
         Ok(imported)
@@ -282,11 +280,6 @@ impl Import {
 /// Returns which cluster the keys go to.
 async fn cluster(client: &Client) -> Result<Option<String>, CommandError> {
     client.cluster_id().await.map_err(|error| CommandError::Import { error, lines: 0 })
-}
-
-/// Returns the warning about keys that recent imports have displaced. If no node answers, the import says so itself.
-async fn eviction_warning(client: &Client) -> Option<Warning> {
-    client.warnings().await.ok()?.into_iter().find(|it| it.code == Warning::IMPORT_EVICTED)
 }
 
 /// Prints the detected format, unless the source declares it.

@@ -1,0 +1,48 @@
+//! Finds out whether the cluster evicted keys to make room for an import.
+//!
+//! This only adds a warning, so a node that does not answer is no error here.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::api::cluster::Warning;
+use crate::client::Client;
+
+/// How long a full node may take to evict: it asks the leaders for room once a second.
+const EVICTION_DELAY_MAX: Duration = Duration::from_millis(2_500);
+/// Polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A node may evict once less than 1/N of its limit is free.
+const FREE_PART: u64 = 32;
+
+/// Returns the warning about keys that recent imports have displaced, if there is one.
+pub(super) async fn warning(client: &Client) -> Option<Warning> {
+    find(client, Warning::IMPORT_EVICTED).await
+}
+
+/// Returns that warning if it has changed since `before`. Waits for it if memory is short.
+pub(super) async fn since(client: &Client, before: Option<&Warning>) -> Option<Warning> {
+    let deadline = Instant::now() + EVICTION_DELAY_MAX;
+    loop {
+        // First, because eviction ends the shortage.
+        let is_short = is_memory_short(client).await;
+        let changed = warning(client).await.filter(|now| Some(now) != before);
+        if changed.is_some() || !is_short || deadline <= Instant::now() {
+            return changed;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn is_memory_short(client: &Client) -> bool {
+    let Ok(cache) = client.any_cache().await else { return false };
+    let is_full =
+        cache.memory_bytes_max.is_some_and(|max| max - max / FREE_PART < cache.memory_bytes);
+    cache.policy != "noeviction"
+        && (is_full || find(client, Warning::UNEVEN_MEMORY).await.is_some())
+}
+
+async fn find(client: &Client, code: &str) -> Option<Warning> {
+    client.warnings().await.ok()?.into_iter().find(|warning| warning.code == code)
+}
