@@ -18,7 +18,7 @@ const COLUMNS_MIN: usize = 3;
 /// Prints the verdict in one line.
 pub(super) fn headline(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
     let colour = match report.verdict {
-        Verdict::Healthy if report.warnings.is_empty() => "32",
+        Verdict::Healthy if !report.is_memory_full() => "32",
         Verdict::Healthy | Verdict::Degraded | Verdict::NotFounded => "33",
         Verdict::Unavailable | Verdict::Mixed | Verdict::Unreachable => "31",
     };

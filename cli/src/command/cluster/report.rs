@@ -228,6 +228,11 @@ impl Report {
         self.notices = all(&self.nodes, self.paused, operations);
     }
 
+    /// Whether a node refuses writes for lack of memory.
+    pub fn is_memory_full(&self) -> bool {
+        self.warnings.iter().any(|warning| warning.code == Warning::MEMORY_FULL)
+    }
+
     /// Returns the verdict in one line.
     pub fn headline(&self) -> String {
         let joined = || self.nodes.iter().filter(|node| node.phase != NodeState::Joining);
@@ -248,8 +253,7 @@ impl Report {
             1 => "can lose 1 more node".to_owned(),
             many => format!("can lose {many} more nodes"),
         };
-        let is_full = self.warnings.iter().any(|warning| warning.code == Warning::MEMORY_FULL);
-        let full = if is_full { "; memory is full" } else { "" };
+        let full = if self.is_memory_full() { "; memory is full" } else { "" };
         match self.verdict {
             Verdict::Healthy => format!("healthy: {counts}, {lose}{full}"),
             Verdict::Degraded => format!("degraded: {counts}{halted}, {lose}{full}"),

@@ -64,7 +64,8 @@ impl Observed {
 fn memory_full(observed: &Observed) -> Option<Warning> {
     let nodes = observed.matching(|_, health| health.is_memory_full)?;
     let (names, limit) = (join_ids(&nodes), observed.lowest_limit(&nodes)?);
-    let mut what = format!("memory is full on {names} ({limit}): writes that add data are refused");
+    let mut what =
+        format!("memory is full on {names} ({limit}): shards led there refuse more data");
     let next = if observed.evicts() {
         what += &format!(", because {} cannot evict enough", observed.policy);
         "raise --memory-limit or --memory-max, or delete keys: `steadfast keys --big` lists the \
