@@ -39,6 +39,7 @@ pub(super) fn export<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFu
 pub(super) fn import<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         let windows = Arc::clone(&app.capacity.import_windows);
+        let _running = app.node.begin_import();
         let imported = import::import(&app.node, app.draining.clone(), windows, request).await;
         Ok(imported.unwrap_or_else(|stopped| {
             let mut response = problem::response(&stopped.problem);
