@@ -160,6 +160,7 @@ async fn serve(
             return Ok(());
         }
     };
+    node.set_channel_budget(memory.channel_budget());
     let redis_cluster_port = redis_cluster.as_ref().map(|(_, address)| address.port());
     node.announce_ports(Ports { http: http.port(), redis_cluster: redis_cluster_port });
     let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
