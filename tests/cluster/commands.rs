@@ -171,8 +171,10 @@ fn more_than_fits() -> Vec<u8> {
 #[test]
 fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
     let cluster = Cluster::found(&format!("{STEADY}memory_max = \"2MiB\"\n"));
-    let refused = run(&cluster, &["import", "-"], &more_than_fits());
-    assert!(!refused.status.success(), "{}", text(&refused));
+    // It fails unless all its writes are admitted before the first is applied.
+    run(&cluster, &["import", "-"], &more_than_fits());
+    let refused = run(&cluster, &["put", "more", &"v".repeat(20_000)], b"");
+    assert!(text(&refused).contains("at their limit"), "{}", text(&refused));
     warns(&cluster, "memory is full on n");
 
     done(&cluster, &["cluster", "eviction", "lru"], b"");

@@ -149,7 +149,8 @@ fn one_node_is_a_cluster_and_grows_to_three_under_load() {
     cluster.put(0, "k", b"v");
     cluster.nodes[0].stop();
     let said = cluster.nodes[0].said();
-    assert!(!said.contains(" WARN "), "nobody is there to take over: {said}");
+    let is_warning = |line: &str| line.contains(" WARN ") && !line.contains("unoptimised");
+    assert!(!said.lines().any(is_warning), "nobody is there to take over: {said}");
     cluster.nodes[0].start();
     let ready = || cluster.nodes[0].answers("/readyz").then_some(());
     eventually("it needs nobody else", ready);

@@ -246,7 +246,10 @@ fn an_exchange_has_these_bytes() {
     ];
     assert_eq!(hex(&exchange.encode()), expected.concat());
     assert_eq!(Exchange::decode(exchange.encode()).unwrap(), exchange);
+}
 
+#[test]
+fn health_follows_an_exchange_under_the_next_version() {
     let health = Health {
         unready: Some("a".to_owned()),
         memory_bytes: 1,
@@ -255,9 +258,9 @@ fn an_exchange_has_these_bytes() {
         import_evicted_keys: 3,
         ports: Some(Ports { http: 4, redis_cluster: Some(5) }),
     };
-    let exchange = Exchange { health: Some(health), ..exchange };
+    let exchange = Exchange { health: Some(health), ..Exchange::default() };
     let health = "01000161 0000000000000001 010000000000000002 01 0000000000000003 010004010005";
-    let expected = ["04", &expected[1..].concat(), &health.replace(' ', "")];
+    let expected = ["04", &hex(&Exchange::default().encode()[1..]), &health.replace(' ', "")];
     assert_eq!(hex(&exchange.encode()), expected.concat());
     assert_eq!(Exchange::decode(exchange.encode()).unwrap(), exchange);
     let mut mislabelled = exchange.encode().to_vec();
