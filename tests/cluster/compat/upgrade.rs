@@ -1,8 +1,8 @@
 //! Rolling upgrades from each release to this build, and rollbacks.
 
 use std::fs;
-use std::path::Path;
-use std::time::Instant;
+use std::path::{Path, PathBuf};
+use std::time::{Instant, SystemTime};
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -69,10 +69,10 @@ fn upgrade_under_load(release: Release) {
 
     let node = &mut cluster.nodes[0];
     node.stop();
-    let before = state_of(&node.data);
+    let before = files(node);
     old.clone_into(&mut node.program);
     node.refuses(&["nothing was changed"]);
-    assert!(state_of(&node.data) == before, "what it refuses it leaves alone");
+    assert_eq!(files(node), before, "what it refuses it leaves alone");
     new.clone_into(&mut node.program);
     node.start();
     cluster.wait_ready();
@@ -184,6 +184,12 @@ fn prefix(session: &mut Session, _: &Process) {
     session.pipeline((0..1_500).map(|n| format!("SET gone/{n} v")));
     session.cli("del --prefix gone/");
     assert_eq!(session.run("EXISTS gone/0 gone/999 list"), 1);
+}
+
+/// Returns the state of a node's files. The releases remove the disk reserve before they look at anything else; it
+/// holds no data.
+fn files(node: &Process) -> Vec<(PathBuf, (u64, SystemTime))> {
+    state_of(&node.data).into_iter().filter(|(path, _)| !path.ends_with("reserve")).collect()
 }
 
 /// Restarts a node as another build.
