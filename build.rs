@@ -1,7 +1,5 @@
 //! Sets `cfg(unoptimised)`, so that such a build can say that it is one.
 
-#![expect(clippy::print_stdout, reason = "cargo reads it")]
-
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-check-cfg=cfg(unoptimised)");
