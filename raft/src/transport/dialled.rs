@@ -30,7 +30,7 @@ pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum End {
     /// The stream broke, or was never established.
     Lost(io::Error),
-    /// The peer sent its reason for closing. `Some`: it is the intended member.
+    /// The peer sent its reason for closing. `Some`: it is a member whose word on this counts.
     Told(Refusal, Option<Member>),
     /// This end closes.
     Closing(Refusal),

@@ -323,8 +323,8 @@ pub(super) async fn receive<R: AsyncRead + Unpin>(reader: &mut R) -> Result<Mess
     Ok(head.message(rest.into())?)
 }
 
-/// Runs the dialler's side of the handshake, and returns the acceptor's description. A refusal is attributed to the
-/// intended member only if it is sealed.
+/// Runs the dialler's side of the handshake, and returns the acceptor's description. A refusal is attributed to a
+/// member only if it is sealed.
 pub(super) async fn dial(
     net: &dyn Net,
     token: &Token,
@@ -355,7 +355,12 @@ pub(super) async fn dial(
     match answer {
         Message::Hello(theirs) => Ok(theirs),
         Message::Refusal(refusing) => {
-            let member = refusing.member.filter(|member| sealed && Some(*member) == meant);
+            // Ids are never reused, so any member can tell of a removal: it may have replaced the intended one.
+            let is_removal = refusing.refusal.code == Code::Left;
+            let counts = |member: &Member| {
+                meant.is_some_and(|it| it == *member || is_removal && it.cluster == member.cluster)
+            };
+            let member = refusing.member.filter(|member| sealed && counts(member));
             Err(End::Told(refusing.refusal, member))
         }
         other @ (Message::Challenge(_) | Message::Proof { .. } | Message::Seal(_)) => {

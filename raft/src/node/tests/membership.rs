@@ -108,6 +108,25 @@ fn a_dead_node_is_replaced_under_the_same_address_by_a_stranger() {
     });
 }
 
+#[test]
+fn a_removed_node_hears_of_it_from_its_peers_successors() {
+    with_hosts(4, |mut hosts, fabric| async move {
+        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        let third = hosts.remove(2).stop().await;
+        hosts[0].execute(&ChangeRequest::Replace { node: NodeId(3), peer: address(3) }).await;
+        for (host, node) in [(0, NodeId(1)), (1, NodeId(2))] {
+            hosts.remove(0).stop().await;
+            hosts.push(start(&fabric, host).await);
+            sleep(PATIENCE).await;
+            let asked = &hosts[1 - host];
+            asked.execute(&ChangeRequest::Replace { node, peer: address(host) }).await;
+        }
+        let third = start_on(&fabric, 2, third, &address(2)).await.expect("it starts again");
+        timeout(PATIENCE, third.node.failed()).await.expect("it is told");
+        assert!(third.node.is_removed());
+    });
+}
+
 /// Only nodes that it has never heard of can tell it what it has missed.
 #[test]
 fn node_rejoins_after_all_others_were_replaced() {
