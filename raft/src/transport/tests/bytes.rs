@@ -114,7 +114,10 @@ fn kinds_keep_their_numbers() {
     let tags: Vec<u8> = Kind::ALL.into_iter().map(|kind| kind as u8).collect();
     assert_eq!(
         tags,
-        [1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 33, 34, 35]
+        [
+            1, 2, 3, 4, 5, 6, 7, 8, 9, 16, 17, 18, 19, 32, 36, 37, 38, 39, 40, 41, 42, 43, 44, 33,
+            34, 35
+        ]
     );
     for tag in 0..=u8::MAX {
         assert_eq!(
