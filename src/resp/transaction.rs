@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::about;
 use super::batch::reply_bytes_max;
 use super::capacity::Reservation;
+use super::connection_commands::ConnectionCommand;
 use super::parser::memory_bytes;
 use super::port::Port;
 
@@ -213,6 +214,15 @@ impl Transaction {
         {
             // It would fail only after the other commands have run.
             return Err("ERR the channel's name is too long".into());
+        }
+        if let Some(own) = ConnectionCommand::named(&words[0])
+            && !is_for_later(words)
+            && Arity::of(own.words).allows(words.len() - 1)
+        {
+            let name = own.name.to_ascii_lowercase();
+            let why =
+                format!("ERR '{name}' cannot be part of a transaction here; send it without MULTI");
+            return Err(Failure(why.into()));
         }
         // Slices would pin whole read buffers.
         let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();

@@ -41,8 +41,7 @@ pub struct NotFound {
 
 impl NotFound {
     /// What to do about it.
-    pub const ADVICE: &str =
-        "install the package, which includes it, or build it: cargo build --workspace";
+    pub const ADVICE: &str = "install the package, which includes it, or build it like this program: cargo build --release";
 }
 
 /// Finds a sibling executable: beside this one, or else in `PATH`.

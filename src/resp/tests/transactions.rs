@@ -33,6 +33,17 @@ fn a_limit_undoes_the_whole_transaction() {
 }
 
 #[test]
+fn a_command_that_no_transaction_takes_is_told_so() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        for command in ["FLUSHDB", "FLUSHALL SYNC", "SCAN 0", "KEYS *", "RANDOMKEY"] {
+            let replies = client.ask(&format!("MULTI\r\n{command}\r\nEXEC")).await;
+            assert!(replies.contains("send it without MULTI -EXECABORT"), "{replies}");
+        }
+    });
+}
+
+#[test]
 fn a_transaction_calls_a_function_as_of_exec() {
     with_port(1, async |port| {
         let [mut client, mut other] = [Client::connect(&port), Client::connect(&port)];

@@ -4,6 +4,7 @@ use super::eviction::{check_equal, found};
 use super::*;
 use crate::command::call::Output;
 use crate::command::eviction::Policy;
+use crate::node::call::PrefixError;
 use crate::node::feed::Item;
 
 /// Runs a command whose words are separated by spaces.
@@ -33,16 +34,17 @@ async fn alone(fabric: &Fabric, shards: u32, memory_bytes_max: Option<u64>) -> H
 fn expiry_keeps_up_with_writes() {
     with_hosts(0, |_, fabric| async move {
         let host = alone(&fabric, 1, None).await;
+        run(&host, "HSET h stays v").await;
         // More in each entry than the fixed part of its budget.
-        let keys = 3 * limits::EXPIRED_PER_ENTRY as usize / 2;
-        for round in 0..5 {
-            let fields = pairs(&format!("{round}:"), 0..keys, "v");
-            run(&host, &format!("HSETEX h PX 1 FIELDS {keys}{fields}")).await;
-            run(&host, "HSET h stays v").await;
-            let bytes = host.node.inner.replicas.state_bytes();
+        let fields = 3 * limits::EXPIRED_PER_ENTRY as usize / 2;
+        let mut sizes = Vec::new();
+        for round in 0..6 {
+            let pairs = pairs(&format!("{round}:"), 0..fields, "v");
+            run(&host, &format!("HSETEX h PX 1 FIELDS {fields}{pairs}")).await;
+            sizes.push(host.node.inner.replicas.state_bytes());
             sleep(Duration::from_millis(2)).await;
-            assert!(bytes < 130 * keys as u64, "{bytes} bytes in round {round}");
         }
+        assert!(sizes.iter().all(|bytes| *bytes <= sizes[0]), "{sizes:?}");
     });
 }
 
@@ -64,6 +66,21 @@ fn a_flush_takes_one_entry_and_watchers_see_a_gap() {
         assert_eq!(host.node.inner.replicas.state_bytes(), 0);
         let item = watch.next().await;
         assert!(matches!(item, Ok(Some(Item::Gap(ShardId(1))))), "{item:?}");
+    });
+}
+
+#[test]
+fn a_flush_that_misses_a_shard_is_not_called_refused() {
+    with_hosts(5, |mut hosts, _fabric| async move {
+        let asked = InitRequest { shards: 10, ..request(&[0, 1, 2, 3, 4]) };
+        hosts[0].node.init(asked, Instant::now() + PATIENCE).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+        // Some shards lose their majority, and others keep it.
+        for host in hosts.split_off(3) {
+            host.stop().await;
+        }
+        let flushed = hosts[0].node.delete_prefix(&Bytes::new(), Instant::now() + PATIENCE).await;
+        assert!(matches!(flushed, Err(PrefixError::Interrupted(_))), "{flushed:?}");
     });
 }
 
