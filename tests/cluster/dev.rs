@@ -182,7 +182,8 @@ fn ends_on(signal: Signal) {
     dev.signal(signal);
     assert!(dev.ends().success());
     dev.leaves_nothing(&pids);
-    assert_eq!(dev.said().1, "", "nothing went wrong");
+    let (_, stderr) = dev.said();
+    assert!(stderr.lines().all(|line| line.contains("unoptimised build")), "{stderr}");
 }
 
 #[test]

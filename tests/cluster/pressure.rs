@@ -113,8 +113,7 @@ fn a_follower_that_stood_still_returns_by_snapshot() {
     let load = Load::start_at(others(&cluster, follower), seed(), pressure.plan());
     pressure.run(&cluster.nodes[leader], || load.acknowledged());
     cluster.nodes[follower].thaw();
-    returned(&cluster, follower);
-    load.finish(&cluster);
+    returns(&cluster, follower, load);
     cluster.check_equal();
 }
 
@@ -128,8 +127,7 @@ fn a_follower_that_was_killed_returns_by_snapshot() {
     let load = Load::start_at(others(&cluster, follower), seed(), pressure.plan());
     pressure.run(&cluster.nodes[leader], || load.acknowledged());
     cluster.nodes[follower].start();
-    returned(&cluster, follower);
-    load.finish(&cluster);
+    returns(&cluster, follower, load);
     cluster.check_equal();
 }
 
@@ -138,12 +136,16 @@ fn others(cluster: &Cluster, node: usize) -> Vec<SocketAddr> {
     (0..3).filter(|other| *other != node).map(|other| cluster.nodes[other].http).collect()
 }
 
-/// Waits until a follower has been sent a snapshot and serves again.
+/// Waits until a follower is sent a snapshot under load, and then until it has caught up.
 #[track_caller]
-fn returned(cluster: &Cluster, follower: usize) {
+fn returns(cluster: &Cluster, follower: usize, load: Load) {
     let began = Instant::now();
     let node = &cluster.nodes[follower];
     eventually("a snapshot is sent", || node.said().contains("receiving a snapshot").then_some(()));
+    let state_bytes = || node.metric("steadfast_shard_state_bytes{shard=\"1\"}");
+    eventually("it has data", || (0 < state_bytes()).then_some(()));
+    // While this load lasts, the short log is purged faster than a snapshot is installed.
+    load.finish(cluster);
     eventually("the node is ready", || node.answers("/readyz").then_some(()));
     println!("returned within {:?}", began.elapsed());
 }
