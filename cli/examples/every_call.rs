@@ -106,6 +106,9 @@ pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
         client.cluster_id().await?,
         client.version().await?.version
     );
+    for warning in client.warnings().await? {
+        println!("{}; {}", warning.what, warning.next);
+    }
     println!("{} nodes", client.nodes().await?.nodes.len());
     println!("{} shards", client.shards(endpoint).await?.shards.len());
 

@@ -56,11 +56,20 @@ pub(super) fn split(
         let words = keys.iter().flat_map(|(_, at)| &words[at * step..][..step]);
         port.node.call(number, words.cloned().collect())
     };
-    let part = |keys: &[(Slot, usize)]| {
+    let mut parts = Vec::new();
+    for keys in keys.chunk_by(|a, b| a.0 == b.0) {
         let calls = keys.chunks(limits::CALL_WORDS_MAX / step).map(call);
-        calls.collect::<Result<_, _>>().and_then(check_size)
-    };
-    let parts = keys.chunk_by(|a, b| a.0 == b.0).map(part).collect::<Result<_, _>>()?;
+        match calls.collect::<Result<_, _>>().and_then(check_size) {
+            Ok(calls) => parts.push(calls),
+            // Torn values would be a wrong result. Programs that clear or count keys in bulk would rather go on.
+            Err(why) if matches!(operation.name, "MGET" | "MSET") => return Err(why),
+            Err(_) => {
+                for keys in keys.chunks(limits::BATCH_ITEMS_MAX) {
+                    parts.push(vec![call(keys)?]);
+                }
+            }
+        }
+    }
     let merge = match operation.name {
         "MGET" => Merge::Values(keys.into_iter().map(|(_, at)| at).collect()),
         _ if operation.writes() => Merge::Writes,

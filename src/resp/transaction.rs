@@ -23,7 +23,7 @@ use super::port::Port;
 /// Memory that a watched key takes besides its name.
 const WATCHED_MEMORY_BYTES: usize = 128;
 /// Room left for it in a log entry, besides its name.
-const WATCHED_ENTRY_BYTES: usize = 10;
+const WATCHED_ENTRY_BYTES: usize = 18;
 
 const TOO_LONG: &str = "ERR the transaction is too long";
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";

@@ -6,7 +6,7 @@
 //!   call     operation u16 | words u16 | (length u32 | bytes) ...
 //!   batch    watched u16 | (key | revision u64) ... | output bytes max u32 | looks max u32 | seed u64
 //!            calls u16 | call ...
-//!            since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | option watched since u64
+//!            since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | watched u16 | since u64 ...
 //!            if bit 15 is set, never in the log: | rights
 //!   outputs  0 nothing was done | 1 | count u32 | output ...
 //!
@@ -46,8 +46,8 @@ pub struct Batch {
     pub release: Release,
     /// Whether a [limit](crate::data::limit) that one call exceeds undoes them all.
     pub is_transaction: bool,
-    /// The shard's revision when the first key was watched. Without it, only the revisions in `watched` are compared.
-    pub watched_since: Option<Revision>,
+    /// For each of `watched`, the shard's revision at its `WATCH`. If empty, only the keys' revisions are compared.
+    pub watched_since: Vec<Revision>,
     /// The revision that keys must still have; 0: there must be no such key. Otherwise nothing runs, and the reply is
     /// nil.
     pub watched: Vec<(Key, Revision)>,
@@ -176,7 +176,7 @@ impl Encode for Batch {
         self.watched.iter().for_each(|watched| watched.put(out));
         (self.output_bytes_max, self.visits_max, self.seed, &self.calls).put(out);
         if has_release != 0 {
-            (self.release, self.is_transaction, self.watched_since).put(out);
+            (self.release, self.is_transaction, &self.watched_since).put(out);
         }
         self.script_rights.iter().for_each(|rights| rights.put(out));
     }

@@ -23,8 +23,8 @@ errors! {
     VALUE = "ERR the value has ";
     /// A string would grow too long.
     STRING = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-    /// A bit lies beyond the longest string, or its offset is no number.
-    BIT_OFFSET = "ERR bit offset is not an integer or out of range";
+    /// A bit lies beyond the longest string.
+    BIT_OFFSET = "ERR bit offset is not an integer or out of range: a string has at most 1 MiB";
     /// A command has too many arguments or bytes.
     COMMAND = "ERR the command has ";
     /// A reply is too large.

@@ -649,10 +649,10 @@ impl Batch {
 
     /// Whether all watched keys are unchanged.
     pub fn watched_keys_unchanged(&self, keyspace: &Keyspace) -> bool {
-        self.watched.iter().all(|(key, seen)| {
-            keyspace.get(key).map_or(Revision(0), Stored::revision) == *seen
-                && self.watched_since.is_none_or(|since| !keyspace.has_changed_since(key, since))
-        })
+        let revision = |key| keyspace.get(key).map_or(Revision(0), Stored::revision);
+        let mut since = self.watched.iter().zip(&self.watched_since);
+        self.watched.iter().all(|(key, seen)| revision(key) == *seen)
+            && !since.any(|((key, _), since)| keyspace.has_changed_since(key, *since))
     }
 }
 

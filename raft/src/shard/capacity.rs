@@ -1,7 +1,7 @@
 //! A node's memory limit, and how its replicas share it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
@@ -34,6 +34,8 @@ struct Shared {
     policy: AtomicU8,
     /// What the cold replicas could evict, as of the last budgets.
     cold_bytes: AtomicU64,
+    /// Whether it was over the limit then, and a replica lagged.
+    is_lagging: AtomicBool,
     pressure: Notify,
 }
 
@@ -95,8 +97,21 @@ impl Capacity {
         let all = self.bytes();
         match bytes_max.checked_sub(all) {
             Some(free) => bytes + free,
+            None if self.is_lagging() => bytes,
             None => bytes - part_of(all - bytes_max, bytes, all),
         }
+    }
+
+    /// Judges whether an excess is real. While replicas catch up, one may have grown by writes for which another has yet
+    /// to apply the evictions: to evict that excess again would empty the cache.
+    pub fn check_lag(&self, are_in_step: impl FnOnce() -> bool) {
+        let is_over = self.in_force().is_some_and(|(_, bytes_max)| bytes_max < self.bytes());
+        self.0.is_lagging.store(is_over && !are_in_step(), Ordering::Relaxed);
+    }
+
+    /// Whether the node is over its limit, but may only seem so.
+    pub fn is_lagging(&self) -> bool {
+        self.0.is_lagging.load(Ordering::Relaxed)
     }
 
     /// Notes an applied entry, which may call for new budgets.
@@ -120,6 +135,8 @@ impl Capacity {
         };
         let (replicas, all) = (replicas(policy), self.bytes());
         let (free, over) = (bytes_max.saturating_sub(all), all.saturating_sub(bytes_max));
+        // Not nothing, since a shard may be out of touch for long.
+        let over = if self.is_lagging() { over.min(bytes_max / FREE_PART) } else { over };
         let needed = over + (bytes_max / FREE_PART).saturating_sub(free) / ASKED_PART;
         let (cold_idle_ms, cold_bytes) = coldest(&replicas, needed);
         self.0.cold_bytes.store(cold_bytes, Ordering::Relaxed);
@@ -214,6 +231,21 @@ mod tests {
             shrinking([(1, Some(9_000)), (33, Some(900)), (32, Some(9))]),
             [true, true, false]
         );
+    }
+
+    #[test]
+    fn a_node_whose_replicas_lag_asks_for_little() {
+        let capacity = Capacity::new(Some(64 << 20));
+        capacity.set_policy(Policy::AllKeysLru);
+        capacity.replace(0, 120 << 20);
+        let holding = |idle_ms| Holding { bytes: 60 << 20, evictable_bytes: 60 << 20, idle_ms };
+        for (are_in_step, freed_mib) in [(true, 56..=90), (false, 1..=1)] {
+            capacity.check_lag(|| are_in_step);
+            let budgets = capacity.budgets(|_| vec![holding(Some(9_000)), holding(Some(9))]);
+            let growth: i64 = budgets.expect("it is full").iter().map(|it| it.growth).sum();
+            assert!(freed_mib.contains(&(-growth >> 20)), "{growth}");
+        }
+        assert_eq!(capacity.allowed(64 << 20, 60 << 20, false), 60 << 20);
     }
 
     /// Scripts rely on this, since their writes are not known in advance.

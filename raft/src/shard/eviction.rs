@@ -26,7 +26,7 @@ use super::machine::Replica;
 use crate::command::eviction::{Eviction, NAMESPACE_READ_BYTES, Policy};
 use crate::data::keyspace::uses;
 use crate::limits;
-use crate::types::NodeId;
+use crate::types::{NodeId, Term};
 
 /// For how many reporting intervals a node's growth limit is valid.
 const ASKED_STANDS: u32 = 3;
@@ -48,12 +48,23 @@ pub struct Evicting {
 struct Reports {
     /// The shard's byte budget from each node, and when it was set.
     asked: BTreeMap<NodeId, (u64, Instant)>,
+    /// The term in which they were set.
+    term: Term,
     /// Hashes of the keys read.
     reads: Vec<u32>,
     /// The same for namespaces, each with its index.
     namespace_reads: Vec<(u8, u32)>,
     /// When an entry last recorded reads.
     reads_told: Option<Instant>,
+}
+
+impl Reports {
+    /// Forgets the budgets of earlier terms: the shard may have grown under another leader, and would lose all that.
+    fn enter(&mut self, term: Term) {
+        if mem::replace(&mut self.term, term) != term {
+            self.asked.clear();
+        }
+    }
 }
 
 impl Evicting {
@@ -68,11 +79,12 @@ impl Evicting {
     }
 
     /// Returns the next entry's eviction data, with as many reads as fit in `reads_bytes`.
-    pub(super) fn next(&self, reads_bytes: usize) -> Option<Eviction> {
+    pub(super) fn next(&self, term: Term, reads_bytes: usize) -> Option<Eviction> {
         let bytes = self.replica.bytes();
         let in_force = self.replica.capacity.in_force();
         let has_quotas = self.replica.read().state.namespaces().any_evicts();
         let mut reports = self.reports();
+        reports.enter(term);
         let now = Instant::now();
         reports.asked.retain(|_, (_, at)| now - *at < ASKED_STANDS * limits::SPACE_POLL_INTERVAL);
         self.is_asked.store(!reports.asked.is_empty(), Ordering::Relaxed);
@@ -169,7 +181,10 @@ impl Shard {
     pub fn limit_growth(&self, node: NodeId, growth: i64) {
         let evicting = &self.inner.evicting;
         let bytes_max = self.state_bytes().saturating_add_signed(growth);
-        evicting.reports().asked.insert(node, (bytes_max, Instant::now()));
+        let term = self.leadership().term;
+        let mut reports = evicting.reports();
+        reports.enter(term);
+        reports.asked.insert(node, (bytes_max, Instant::now()));
         evicting.is_asked.store(true, Ordering::Relaxed);
     }
 

@@ -331,7 +331,8 @@ impl ProposeLoop {
         // Scripts may have written more than their clients sent.
         let commands_bytes = entry.commands.iter().map(codec::command_bytes).sum::<usize>();
         let left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
-        entry.eviction = self.evicting.next(left_bytes);
+        let term = leader.as_ref().map(types::term).unwrap_or_default();
+        entry.eviction = self.evicting.next(term, left_bytes);
         self.last_deadlines = entry.commands.iter().map(deadlines_max).sum();
         let bytes = waiting.iter().map(|it| it.bytes).sum();
         if let Some(first) = waiting.first() {

@@ -42,6 +42,8 @@ const INTEREST: Duration = Duration::from_secs(3);
 /// Several idle intervals, so that neither a lost refresh nor a burst of writes makes a replica lag. A time, because a
 /// count of entries says little: one holds between a few bytes and a megabyte.
 const CAUGHT_UP_STALENESS_MAX: Duration = Duration::from_secs(5);
+/// A few refreshes at the active rate.
+const IN_STEP_STALENESS_MAX: Duration = Duration::from_millis(200);
 
 /// A replica's known bound on its own staleness.
 #[derive(Debug)]
@@ -144,6 +146,16 @@ impl Shard {
     /// time since. Never before the leader has confirmed its state once since the start.
     pub fn is_caught_up(&self) -> bool {
         self.inner.freshness.staleness().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
+    }
+
+    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. It is refreshed more often for a while, so
+    /// that the next call can tell.
+    pub fn is_in_step(&self) -> bool {
+        if self.leads() {
+            return true;
+        }
+        self.inner.freshness.want();
+        self.inner.freshness.staleness().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
     }
 
     /// Returns the replica's recent events, unless it has halted or fallen behind its leader.

@@ -19,6 +19,28 @@ fn exec_does_not_run_after_a_failed_watch() {
 }
 
 #[test]
+fn each_key_is_watched_from_its_own_watch_on() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        let watch = "WATCH a\r\nSET b 1\r\nDEL b\r\nWATCH b";
+        let replies = client.ask(&format!("{watch}\r\nMULTI\r\nINCR a\r\nEXEC")).await;
+        assert!(replies.ends_with("*1 :1"), "{replies}");
+    });
+}
+
+#[test]
+fn a_deletion_too_long_to_be_atomic_still_runs() {
+    with_port(1, async |port| {
+        let mut client = Client::connect(&port);
+        let keys: Vec<_> = (0..17_000).map(|n| format!("{{t}}{n:0130}")).collect();
+        client.ask(&format!("MSET {} 1 {} 1", keys[0], keys[16_999])).await;
+        let command = |name: &str| encode(&[vec![name.to_owned()], keys.clone()].concat());
+        assert!(client.exchange(&command("MGET")).await.starts_with("-ERR the command has"));
+        assert!(client.exchange(&command("DEL")).await.starts_with(":2"));
+    });
+}
+
+#[test]
 fn a_limit_undoes_the_whole_transaction() {
     with_port(1, async |port| {
         let mut client = Client::connect(&port);

@@ -1,24 +1,26 @@
 //! What is remembered of removed keys, so that `WATCH` notices a key that came and went.
 //!
-//! A table of fixed size keeps, by hash, the revision that each key had when it was removed. Keys that share a bucket
-//! are told apart by the rest of their hash as long as only one of them is recent.
+//! A table of fixed size keeps, by hash, the revision that each key had when it was removed. A bucket has the few highest
+//! revisions of its keys, and one bound for all others.
 //!
 //! # Invariant
 //!
 //! [`Removals::last_revision`] is never below the revision of any removed version of the key. It may be above, which
-//! aborts a transaction needlessly: that takes two other keys of one bucket that are written and removed between its
+//! aborts a transaction needlessly: that takes nine other keys of one bucket that are written and removed between its
 //! `WATCH` and its `EXEC`.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
+use crate::codec::{Decode, DecodeError, Encode, Format, List, Sink, Source};
 use crate::types::Revision;
 
 /// Pages are allocated on first use, and copied one by one while a view shares them.
 const PAGES: usize = 32;
-const PAGE_BUCKETS: usize = 64;
+const PAGE_BUCKETS: usize = 32;
+const BUCKET_KEYS: usize = 8;
 
 type Page = [Bucket; PAGE_BUCKETS];
 
@@ -32,9 +34,8 @@ pub struct Removals {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Bucket {
-    /// Identifies the key with the highest revision.
-    fingerprint: u32,
-    revision: Revision,
+    /// Fingerprints of keys with their revisions, highest first. Unused slots have revision 0.
+    keys: [(u32, Revision); BUCKET_KEYS],
     /// The highest revision of all other keys.
     others: Revision,
 }
@@ -52,12 +53,15 @@ impl Removals {
         }
         let (index, fingerprint) = locate(key);
         let bucket = self.bucket_mut(index);
-        if bucket.fingerprint == fingerprint {
-            bucket.revision = bucket.revision.max(revision);
-        } else if bucket.revision < revision {
-            *bucket = Bucket { fingerprint, revision, others: bucket.revision };
-        } else {
-            bucket.others = bucket.others.max(revision);
+        // It takes its own slot, or else that of the lowest revision.
+        let own = bucket.keys.iter().position(|(known, _)| *known == fingerprint);
+        let slot = &mut bucket.keys[own.unwrap_or(BUCKET_KEYS - 1)];
+        if own.is_none() {
+            bucket.others = bucket.others.max(slot.1.min(revision));
+        }
+        if slot.1 < revision {
+            *slot = (fingerprint, revision);
+            bucket.keys.sort_by_key(|(_, revision)| Reverse(*revision));
         }
     }
 
@@ -65,12 +69,9 @@ impl Removals {
     pub(super) fn last_revision(&self, key: &[u8]) -> Revision {
         let (index, fingerprint) = locate(key);
         let Some(page) = &self.pages[index / PAGE_BUCKETS] else { return self.floor };
-        let bucket = page[index % PAGE_BUCKETS];
-        self.floor.max(if bucket.fingerprint == fingerprint {
-            bucket.revision
-        } else {
-            bucket.others
-        })
+        let Bucket { keys, others } = page[index % PAGE_BUCKETS];
+        let own = keys.iter().find(|(known, _)| *known == fingerprint);
+        self.floor.max(others).max(own.map(|(_, revision)| *revision).unwrap_or_default())
     }
 
     fn bucket_mut(&mut self, index: usize) -> &mut Bucket {
@@ -89,9 +90,23 @@ fn locate(key: &[u8]) -> (usize, u32) {
     )
 }
 
-layout!(struct Bucket { fingerprint, revision, others });
+impl Encode for Bucket {
+    fn put(&self, out: &mut impl Sink) {
+        let used = self.keys.iter().filter(|(_, revision)| *revision != Revision(0));
+        (self.others, used.copied().collect::<Vec<_>>()).put(out);
+    }
+}
 
-/// `floor u64 | used buckets u16 | (index u16 | fingerprint u32 | revision u64 | others u64) ...`
+impl Decode for Bucket {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let mut bucket = Self { others: input.read()?, ..Self::default() };
+        let used: Vec<_> = List::U16(BUCKET_KEYS, "number of removed keys").get(input)?;
+        bucket.keys[..used.len()].copy_from_slice(&used);
+        Ok(bucket)
+    }
+}
+
+/// `floor u64 | used buckets u16 | (index u16 | others u64 | keys u16 | (fingerprint u32 | revision u64) ...) ...`
 impl Encode for Removals {
     fn put(&self, out: &mut impl Sink) {
         let pages = self.pages.iter().zip((0_u16..).step_by(PAGE_BUCKETS));
@@ -128,10 +143,10 @@ mod tests {
         let revision = |number: u64| Revision(1 + number * 7_919 % 20_000);
         (0..20_000).for_each(|number| removals.record(&key(number), revision(number)));
         assert!((0..20_000).all(|it| revision(it) <= removals.last_revision(&key(it))));
-        // A hundred keys came and went since this revision.
-        let is_invented = |it: &u64| Revision(19_900) < removals.last_revision(&key(*it));
+        // Two thousand keys came and went since this revision.
+        let is_invented = |it: &u64| Revision(18_000) < removals.last_revision(&key(*it));
         let invented = (20_000..30_000).filter(is_invented).count();
-        assert!(invented < 30, "{invented} of 10,000");
+        assert!(invented < 40, "{invented} of 10,000");
         assert_eq!(Removals::from_bytes(removals.to_bytes()), Ok(removals));
     }
 }

@@ -1,11 +1,11 @@
 //! `BITFIELD`: integers of any width at any bit offset of a value.
 
+use super::bits::check_offset;
 use super::{extended, replace};
 use crate::command::call::Output;
 use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::stored::Plain;
-use crate::data::{Failure, Keys, Operation, Run, limit};
-use crate::limits;
+use crate::data::{Failure, Keys, Operation, Run};
 
 /// Reads and changes them.
 pub const BITFIELD: Operation = Operation {
@@ -127,9 +127,7 @@ impl Field {
             text => (text, 1),
         };
         let offset = integer(text).and_then(|offset| usize::try_from(offset).ok());
-        let offset = offset.and_then(|offset| offset.checked_mul(unit));
-        let offset = offset.filter(|offset| offset / 8 < limits::VALUE_BYTES_MAX);
-        let offset = offset.ok_or(limit::BIT_OFFSET)?;
+        let offset = check_offset(offset.and_then(|offset| offset.checked_mul(unit)))?;
         Ok(Self { signed, bits, offset })
     }
 

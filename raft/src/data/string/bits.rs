@@ -152,8 +152,14 @@ pub const BITOP: Operation = Operation {
 };
 
 fn offset(args: &mut Args<'_>) -> Result<usize, Failure> {
-    let offset = args.integer().ok().and_then(|offset| usize::try_from(offset).ok());
-    offset.filter(|at| at / 8 < limits::VALUE_BYTES_MAX).ok_or_else(|| limit::BIT_OFFSET.into())
+    check_offset(args.integer().ok().and_then(|offset| usize::try_from(offset).ok()))
+}
+
+/// Checks the offset of a bit. `None`: it is no number.
+pub(super) fn check_offset(offset: Option<usize>) -> Result<usize, Failure> {
+    let in_redis = offset.filter(|offset| u32::try_from(*offset).is_ok());
+    let offset = in_redis.ok_or("ERR bit offset is not an integer or out of range")?;
+    if offset / 8 < limits::VALUE_BYTES_MAX { Ok(offset) } else { Err(limit::BIT_OFFSET.into()) }
 }
 
 fn bit(args: &mut Args<'_>) -> Result<bool, Failure> {

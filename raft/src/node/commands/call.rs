@@ -206,7 +206,7 @@ impl Node {
         calls: Vec<Call>,
         deadline: Instant,
     ) -> Result<Transacted, RequestError> {
-        let watched_since = watched.iter().map(|it| it.since).min();
+        let watched_since = watched.iter().map(|it| it.since).collect();
         let watched = watched.into_iter().map(|it| (it.key, it.revision)).collect();
         let complete = |batch: Batch| {
             if batch.release < Release::V0_3 {

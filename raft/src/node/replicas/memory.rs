@@ -47,7 +47,8 @@ impl Replicas {
             let budgets = self.budgets();
             for (shard, budget) in &budgets {
                 // A replica that lags would ask for the same bytes again and again.
-                if let Some(budget) = budget.filter(|it| it.is_warm || shard.leads()) {
+                let is_current = shard.leads() && !self.capacity.is_lagging();
+                if let Some(budget) = budget.filter(|it| it.is_warm || is_current) {
                     self.send_budget(shard, budget.growth);
                     if budget.growth < 0 {
                         shard.make_room();
@@ -63,6 +64,8 @@ impl Replicas {
     fn budgets(&self) -> Vec<(Shard, Option<Budget>)> {
         let mut shards = self.all();
         shards.retain(|shard| shard.group().shard != ShardId::META);
+        // Each is asked, so that each is refreshed.
+        self.capacity.check_lag(|| shards.iter().filter(|shard| !shard.is_in_step()).count() == 0);
         let holdings = |policy| shards.iter().map(|shard| shard.holding(policy)).collect();
         let mut budgets = self.capacity.budgets(holdings).into_iter().flatten();
         let with_budget = |shard: Shard| {

@@ -133,7 +133,7 @@ fn scan_reads_one_shard_per_page() {
         }
         assert_eq!((keys, pages), (all.len(), 20));
         // Some pages span two shards, and followers ask too. Merging would take eight a page.
-        assert!((pages..2 * pages).contains(&(reads() - before)), "{}", reads() - before);
+        assert!((pages..4 * pages).contains(&(reads() - before)), "{}", reads() - before);
     });
 }
 

@@ -5,6 +5,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::command::call::{Batch, Call};
+use crate::command::eviction::Policy;
 use crate::command::{Command, Condition, codec};
 use crate::limits;
 use crate::net::Address;
@@ -17,7 +18,7 @@ use crate::transport::boots::Boots;
 use crate::transport::exchange::Exchange;
 use crate::transport::handshake::{Member, PeerInfo};
 use crate::transport::{Callbacks, Handler, Transport};
-use crate::types::{ClusterId, Epoch, Key, Release, ReplicaId, Sequence, Slot, Value};
+use crate::types::{ClusterId, Epoch, Key, Release, ReplicaId, Sequence, Slot, Term, Value};
 use crate::wal::Wal;
 
 pub(super) const ME: NodeId = NodeId(1);
@@ -290,4 +291,22 @@ async fn a_replica_stops_at_what_a_later_release_wrote() {
         })
         .await;
     }
+}
+
+/// Since then the shard may have grown under another leader, and that budget would evict it all.
+#[tokio::test(start_paused = true)]
+async fn a_memory_budget_ends_with_its_term() {
+    simulated(async {
+        let wal = log(Duration::from_millis(1));
+        let shard = shard(1, &wal, &Pacer::default()).await;
+        shard.inner.replica.capacity.set_policy(Policy::AllKeysLru);
+        shard.limit_growth(NodeId(2), 1_000);
+        let budget = |term| shard.inner.evicting.next(term, 0).map(|it| it.bytes_max);
+        let term = shard.leadership().term;
+        assert_eq!(
+            [budget(term), budget(Term { number: term.number + 2, ..term })],
+            [Some(1_000), None]
+        );
+    })
+    .await;
 }

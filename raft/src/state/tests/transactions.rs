@@ -74,7 +74,7 @@ fn a_limit_undoes_its_whole_transaction() {
 #[test]
 fn errors_that_redis_has_too_let_a_transaction_go_on() {
     let mut state = crowded();
-    let batch = Batch { is_transaction: true, ..batch("DEL kept | INCR list | DEL list") };
+    let batch = Batch { is_transaction: true, ..batch("DEL kept | SETBIT b x 1 | DEL list") };
     let outputs = apply(&mut state, batch).0.unwrap();
     assert!(matches!(outputs[..], [Output::Integer(1), Output::Failed(_), Output::Integer(1)]));
 }
@@ -96,7 +96,12 @@ fn a_script_that_exceeds_a_limit_undoes_its_transaction() {
 #[test]
 fn no_script_catches_a_limit() {
     let before = crowded();
-    let commands = OVER_LIMITS[..4].iter().chain(&["KEYS *", "DBSIZE", "SETBIT b 9999999 1"]);
+    let commands = OVER_LIMITS[..4].iter().chain(&[
+        "KEYS *",
+        "DBSIZE",
+        "SETBIT b 9999999 1",
+        "BITFIELD b GET u8 9999999",
+    ]);
     let calls = commands.map(|it| format!("redis.pcall('{}')", it.replace(' ', "', '")));
     let others = [
         "redis.pcall('lrange', 'list', 0, -1)",
@@ -123,7 +128,7 @@ fn runs(before: &str, between: &str, expired_max: u32) -> bool {
     apply(&mut state, batch(before));
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
     let revision = state.get(&key).unwrap().map_or(Revision(0), Stored::revision);
-    let (watched, watched_since) = (vec![(key, revision)], Some(state.applied()));
+    let (watched, watched_since) = (vec![(key, revision)], vec![state.applied()]);
     apply(&mut state, batch(between));
     let stamp = LogTime(state.now().0 + 100);
     state.apply(&Entry { stamp, expired_max, eviction: None, commands: Vec::new() });
