@@ -72,6 +72,7 @@ impl Client {
     }
 
     /// Returns the cache statistics of the first node that answers.
+    #[cfg(feature = "commands")]
     pub(crate) async fn any_cache(&self) -> Result<CacheView, ClientError> {
         let call = Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/cache".to_owned()) };
         self.send(call).await?.json(false)

@@ -49,7 +49,7 @@ pub enum Transacted {
     Ran(Vec<Output>),
     /// A watched key had changed, so nothing ran.
     WatchedKeyChanged,
-    /// A call exceeded a [limit](limit), so nothing changed. The error begins with `EXECABORT`.
+    /// A call exceeded a [limit], so nothing changed. The error begins with `EXECABORT`.
     Aborted(Failure),
 }
 
