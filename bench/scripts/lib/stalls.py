@@ -1,56 +1,33 @@
-"""The load of stalls.sh: expensive commands in one shard, and single writes to all others meanwhile."""
+"""stalls.py ITEMS CLIENTS SECONDS: expensive commands in one shard, and single writes to all others meanwhile."""
 
-import http.client
-import socket
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-HTTP_PORT, REDIS_PORT = 11311, 11511
-ITEMS = 600_000
+from node import ALL_MEMORY, Redis, http
+
+ITEMS, CLIENTS, SECONDS = int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3])
 # Followers finish after the reply, and memory is freed later still.
-AFTERMATH_S = 1
-ALL_MEMORY = "local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1e5) .. i end"
+AFTERMATH_S = SECONDS / 2
 
 
-class Redis:
-    """A connection, for commands whose replies have one line."""
-
-    def __init__(self) -> None:
-        server = socket.create_connection(("127.0.0.1", REDIS_PORT))
-        server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.stream = server.makefile("rwb")
-
-    def send(self, *words: object, times: int = 1) -> None:
-        encoded = [str(word).encode() for word in words]
-        parts = [b"$%d\r\n%s\r\n" % (len(word), word) for word in encoded]
-        self.stream.write((b"*%d\r\n" % len(parts) + b"".join(parts)) * times)
-        self.stream.flush()
-
-    def reply(self) -> str:
-        return self.stream.readline().decode().strip()
-
-    def ask(self, *words: object, times: int = 1) -> str:
-        """Returns the last reply."""
-        self.send(*words, times=times)
-        return [self.reply() for _ in range(times)][-1]
-
-    def load(self, *start: object, item: Callable[[int], tuple[object, ...]]) -> None:
-        for first in range(0, ITEMS, 5_000):
-            reply = self.ask(*start, *(word for n in range(first, first + 5_000) for word in item(n)))
-            assert reply[0] in ":+", reply
+def load(server: Redis, *start: object, item: Callable[[int], tuple[object, ...]]) -> None:
+    for first in range(0, ITEMS, 5_000):
+        reply = server.ask(*start, *(word for n in range(first, min(first + 5_000, ITEMS)) for word in item(n)))
+        assert reply[0] in ":+", reply
 
 
 def shard_of(key: str) -> str | None:
-    connection = http.client.HTTPConnection("127.0.0.1", HTTP_PORT)
+    connection = http(1)
     connection.request("GET", f"/v1/kv/{key}")
     return connection.getresponse().getheader("Steadfast-Shard")
 
 
 def await_keys() -> str:
-    clients = [Redis() for _ in range(48)]
+    clients = [Redis() for _ in range(CLIENTS)]
     for number, client in enumerate(clients):
-        client.send("BLPOP", *(f"{{t}}{number}.{key}" for key in range(1_024)), 2)
+        client.send("BLPOP", *(f"{{t}}{number}.{key}" for key in range(1_024)), SECONDS)
     return [client.reply() for client in clients][-1]
 
 
@@ -63,13 +40,13 @@ def main() -> None:
     slow, writer = Redis(), Redis()
     others = {shard_of(f"k{n}"): f"k{n}" for n in range(50)}
     del others[shard_of("t")]
-    slow.load("ZADD", "{t}z", item=lambda n: (n, f"m{n}"))
-    slow.load("SADD", "{t}s", item=lambda n: (n,))
-    slow.load("RPUSH", "{t}l", item=lambda n: (n * 7_919 % 1_000,))
-    slow.load("MSET", item=lambda n: (f"{{t}}page:{n}", "v"))
+    load(slow, "ZADD", "{t}z", item=lambda n: (n, f"m{n}"))
+    load(slow, "SADD", "{t}s", item=lambda n: (n,))
+    load(slow, "RPUSH", "{t}l", item=lambda n: (n * 7_919 % 1_000,))
+    load(slow, "MSET", item=lambda n: (f"{{t}}page:{n}", "v"))
     slow.ask("COPY", "{t}z", "{t}z2")
     commands: dict[str, Callable[[], str]] = {
-        "nothing": lambda: slow.ask("BLPOP", "{t}none", 2),
+        "nothing": lambda: slow.ask("BLPOP", "{t}none", SECONDS),
         "ZUNIONSTORE": lambda: slow.ask("ZUNIONSTORE", "{t}to", 1, "{t}z"),
         "ZRANGESTORE": lambda: slow.ask("ZRANGESTORE", "{t}to", "{t}z", 0, -1),
         "SUNIONSTORE": lambda: slow.ask("SUNIONSTORE", "{t}to", "{t}s"),
@@ -77,9 +54,9 @@ def main() -> None:
         "LREM": lambda: slow.ask("LREM", "{t}l", 0, 7),
         "ZREMRANGEBYSCORE, half": lambda: slow.ask("ZREMRANGEBYSCORE", "{t}z2", ITEMS // 2, "inf"),
         "ZREMRANGEBYSCORE, all but 10": lambda: slow.ask("ZREMRANGEBYSCORE", "{t}z", 10, "inf"),
-        "1,000 SETBIT in 1 MiB": lambda: slow.ask("SETBIT", "{t}bits", 8_000_000, 1, times=1_000),
+        f"{ITEMS // 600:,} SETBIT in 1 MiB": lambda: slow.ask("SETBIT", "{t}bits", 8_000_000, 1, times=ITEMS // 600),
         "a script that takes all memory": lambda: slow.ask("EVAL", ALL_MEMORY, 1, "{t}z"),
-        "49,152 awaited keys": await_keys,
+        f"{CLIENTS * 1_024:,} awaited keys": await_keys,
         "FLUSHDB": lambda: slow.ask("FLUSHDB"),
     }
     with ThreadPoolExecutor(1) as pool:

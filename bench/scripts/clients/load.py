@@ -4,7 +4,10 @@
 
 Each key has one writer, which counts up. So a read must show the very value that was acknowledged last. After a
 write of which nobody knows what became of it the writer takes a new key."""
-import asyncio, re, sys, time
+import asyncio
+import re
+import sys
+import time
 
 library, name, until, nodes = sys.argv[1], sys.argv[2], float(sys.argv[3]), sys.argv[4:]
 sent = 0

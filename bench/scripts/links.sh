@@ -1,19 +1,20 @@
 #!/usr/bin/env bash
 # Writes per second of three nodes over links as they are, before, during and after:
 #
-#   docs/benchmarks/links.sh slow [path of the binary]     one follower takes RATE bytes a second, 700000
-#   docs/benchmarks/links.sh far [path of the binary]      ROUND_TRIP milliseconds between all nodes, 100
+#   bench/scripts/links.sh slow [path of the binary]     one follower takes RATE bytes a second, 700000
+#   bench/scripts/links.sh far [path of the binary]      ROUND_TRIP milliseconds between all nodes, 100
 #
+# Each phase takes TIME_S seconds, 10.
 # Each node has a network namespace, whose link passes through a program that delays and throttles it. Needs root,
 # vde_switch and wirefilter (Debian: vde-switch, vde-wirefilter), wrk, curl and python3.
 set -euo pipefail
 scenario=${1:?slow or far}
-binary=$(realpath "${2:-target/release/steadfast}")
+shift
 rate=${RATE:-700000}
 round_trip=${ROUND_TRIP:-100}
-seconds=${SECONDS_PER_RUN:-10}
-. "$(dirname "$0")/nodes.sh"
-need ip vde_switch wirefilter wrk curl python3 "$binary"
+seconds=${TIME_S:-10}
+. "$(dirname "$0")/lib/nodes.sh"
+need ip vde_switch wirefilter wrk python3
 
 hub=steadfast-hub
 space() { echo "steadfast-$1"; }

@@ -9,7 +9,10 @@ FOLDER/clients/CLIENT-WAY has what a client told, a line each of words with tabs
 
 FOLDER/nodes has the restarts: WHEN-MS NODE STATE. Ends with 1 if a promise was broken or a failure has no
 explanation."""
-import collections, pathlib, sys, urllib.request
+import collections
+import pathlib
+import sys
+import urllib.request
 
 folder, nodes = pathlib.Path(sys.argv[1]), sys.argv[2:]
 restarts = [line.split() for line in (folder / "nodes").read_text().splitlines()]
@@ -26,7 +29,9 @@ def state(when, node):
         return "ready"
     return now[-1][2]
 
-kinds, broken, keys = collections.Counter(), [], {}
+kinds: collections.Counter[tuple[str, str, str]] = collections.Counter()
+broken: list[list[str]] = []
+keys: dict[str, str] = {}
 print(f"{'client':10} {'way':8} {'requests':>9} {'failed':>7}")
 for told in sorted((folder / "clients").iterdir()):
     client, way = told.name.split("-")

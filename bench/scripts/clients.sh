@@ -1,32 +1,28 @@
 #!/usr/bin/env bash
-# Ordinary clients of three nodes, directly and behind nginx and HAProxy, while a node is restarted each minute:
+# Ordinary clients of three nodes, directly and behind nginx and HAProxy, while a node is restarted in each round:
 # which requests fail, and why, and whether a read ever misses an acknowledged write.
 #
-#   docs/benchmarks/clients.sh [path of the binary]        MINUTES=10
+#   bench/scripts/clients.sh [path of the binary]        ROUNDS=10 ROUND_S=60 PYTHON=python3
 #
 # Python's requests, httpx and aiohttp, fetch in Node.js and in a page, and Java's client. Needs nginx, haproxy,
-# chromium, node, java, curl, and python3 with venv. The balancers have the settings of docs/clients.md.
+# chromium, node, java, curl, and a Python with these three libraries. The balancers have the settings of
+# docs/clients.md. WAYS and CLIENTS choose among the ways and the clients.
 set -euo pipefail
-binary=$(realpath "${1:-target/release/steadfast}")
+. "$(dirname "$0")/lib/nodes.sh"
 cd "$(dirname "$0")"
-. ./nodes.sh
-need nginx haproxy chromium node java curl python3 "$binary"
-python3 -m venv "$work/python"
-"$work/python/bin/pip" install --quiet --disable-pip-version-check requests httpx aiohttp
+rounds=${ROUNDS:-10} round_s=${ROUND_S:-60} python=${PYTHON:-python3}
+ways=${WAYS:-direct nginx haproxy} libraries=${CLIENTS:-requests httpx aiohttp node java page}
+need nginx haproxy node java "$python"
+[[ $libraries != *page* ]] || need chromium
+"$python" -c 'import requests, httpx, aiohttp'
 
-http() { echo "127.0.0.1:$((23300 + $1))"; }
-peer() { echo "127.0.0.1:$((23400 + $1))"; }
-nginx=127.0.0.1:23500 haproxy=127.0.0.1:23501
+nginx=$(http 30) haproxy=$(http 31)
 direct=("http://$(http 1)" "http://$(http 2)" "http://$(http 3)")
-for node in 1 2 3; do start_node "$node" "$(http $node)" "$(peer $node)"; done
-await_nodes "$(http 1)" "$(http 2)" "$(http 3)"
-export STEADFAST_ENDPOINTS=${direct[0]},${direct[1]},${direct[2]}
-"$binary" -q cluster init --node "$(peer 1)" --node "$(peer 2)" --node "$(peer 3)" >/dev/null
-"$binary" -q cluster wait --for healthy >/dev/null
+start_cluster
 
 # --- the balancers, each of which serves the page, too ----------------------------------------
 settings() { # of the manual, from this line to the end of its block
-    sed -n "/^$1/,/^\`\`\`/{ /^\`\`\`/!p }" ../clients.md |
+    sed -n "/^$1/,/^\`\`\`/{ /^\`\`\`/!p }" ../../docs/clients.md |
         sed "s/db1.example:7301/$(http 1)/; s/db2.example:7301/$(http 2)/; s/db3.example:7301/$(http 3)/"
 }
 { echo '<!doctype html><title>load</title><script>'; cat clients/load.js; echo '</script>'; } >"$work/page.html"
@@ -50,12 +46,13 @@ $(settings "backend steadfast")
 END
 nginx -e stderr -c "$work/nginx.conf" 2>"$work/nginx.log" &
 pids+=($!)
+await $! "http://$nginx/readyz"
 haproxy -db -f "$work/haproxy.cfg" >"$work/haproxy.log" 2>&1 &
 pids+=($!)
-for balancer in $nginx $haproxy; do until curl -sf -o /dev/null "http://$balancer/readyz"; do sleep 0.1; done; done
+await $! "http://$haproxy/readyz"
 
 # --- the clients ------------------------------------------------------------------------------
-until=$(($(date +%s) + 60 * ${MINUTES:-10}))
+until=$(($(date +%s) + rounds * round_s))
 mkdir "$work/clients"
 clients=()
 run() { # name, command
@@ -68,41 +65,39 @@ browser=(chromium --headless --disable-gpu --disable-quic --no-first-run --disab
 ((EUID != 0)) || browser+=(--no-sandbox)
 # Tells what a page writes to its console, and ends the browser with it.
 listen='"$@" 2>&1 | { sed -nu "s/.*CONSOLE[^\"]*\"\(.*\)\", source: .*/\1/p; /\"sent\t/q"; kill 0; }'
-for way in direct nginx haproxy; do
+for way in $ways; do
     case $way in
     direct) asked=("${direct[@]}") ;;
     nginx) asked=("http://$nginx") ;;
     haproxy) asked=("http://$haproxy") ;;
     esac
-    for library in requests httpx aiohttp; do
+    for library in $libraries; do
         name=$library-$way
-        run "$name" "$work/python/bin/python" clients/load.py $library "$name" $until "${asked[@]}"
+        case $library in
+        node) run "$name" node clients/load.js "$name" $until "${asked[@]}" ;;
+        java) run "$name" java clients/Load.java "$name" $until "${asked[@]}" ;;
+        # A page reaches the node or balancer that it came from.
+        page) [ "$way" = direct ] || run "$name" bash -c "$listen" page "${browser[@]}" \
+            --user-data-dir="$work/$name" "${asked[0]}/page.html?$name,$until" ;;
+        *) run "$name" "$python" clients/load.py "$library" "$name" $until "${asked[@]}" ;;
+        esac
     done
-    run "node-$way" node clients/load.js "node-$way" $until "${asked[@]}"
-    run "java-$way" java clients/Load.java "java-$way" $until "${asked[@]}"
-    # A page reaches the node or balancer that it came from.
-    [ $way = direct ] || run "page-$way" bash -c "$listen" page "${browser[@]}" \
-        --user-data-dir="$work/page-$way" "${asked[0]}/page.html?page-$way,$until"
 done
 
 # --- one node after the other is restarted ----------------------------------------------------
 say() { echo "$(date +%s%3N) $*" >>"$work/nodes"; }
 began=$(date +%s)
-for ((round = 0; round < ${MINUTES:-10}; round++)); do
-    sleep $((began + 60 * round + 20 - $(date +%s)))
+for ((round = 0; round < rounds; round++)); do
+    until ((began + round_s * round + round_s / 3 <= $(date +%s))); do sleep 0.1; done
     node=$((round % 3 + 1))
     say $node stopping
-    kill "${pids[node - 1]}"
-    wait "${pids[node - 1]}" || { echo "node $node ended with $?" >&2; exit 1; }
+    stop_node $node
     say $node down
-    start_node $node "$(http $node)" "$(peer $node)"
-    pids[node - 1]=${pids[-1]}
-    unset 'pids[-1]'
-    await_nodes "$(http $node)"
+    start_nodes $node
     say $node starting
-    until curl -sf -o /dev/null "http://$(http $node)/readyz"; do sleep 0.1; done
+    await "${nodes[node]}" "http://$(http $node)/readyz"
     say $node ready
-    "$binary" -q cluster wait --for healthy >/dev/null
+    await_healthy
 done
 wait "${clients[@]}" || true
-python3 clients/report.py "$work" "${direct[@]}"
+"$python" clients/report.py "$work" "${direct[@]}"

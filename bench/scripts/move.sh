@@ -2,25 +2,19 @@
 # What clients feel while a node joins a cluster that is full of keys, and then leaves it again. Prints how long
 # each took and how many bytes moved, and the p50 and p99 of writes and reads before, meanwhile and after.
 #
-#   docs/benchmarks/move.sh [path of the binary]        KEYS=1000000 CONNECTIONS=16
+#   bench/scripts/move.sh [path of the binary]        KEYS=1000000 CONNECTIONS=16 TIME_S=15
 #
 # Needs wrk, curl and python3. Everything runs on this machine, the load generator too, so read the
 # numbers as ratios of one run.
 set -euo pipefail
-binary=${1:-target/release/steadfast}
 keys=${KEYS:-1000000}
 connections=${CONNECTIONS:-16}
-. "$(dirname "$0")/nodes.sh"
-need wrk curl python3 "$binary"
+time_s=${TIME_S:-15}
+. "$(dirname "$0")/lib/nodes.sh"
+need wrk python3
 
-http() { echo "127.0.0.1:$((26300 + $1))"; }
-peer() { echo "127.0.0.1:$((26400 + $1))"; }
-for node in 1 2 3 4; do
-    start_node "$node" "$(http $node)" "$(peer $node)"
-done
-await_nodes "$(http 1)" "$(http 2)" "$(http 3)" "$(http 4)"
-export STEADFAST_ENDPOINTS="http://$(http 1)"
-"$binary" -q cluster init --node "$(peer 1)" --node "$(peer 2)" --node "$(peer 3)" >/dev/null
+start_cluster
+start_nodes 4
 
 python3 - "$keys" >"$work/keys.ndjson" <<'PY'
 import json, sys
@@ -58,8 +52,7 @@ load() {
     done >"$work/seconds"
 }
 load &
-loader=$!
-pids+=("$loader")
+pids+=($!)
 
 # Prints the medians of what the load saw since the line that is given, and how many requests were refused.
 since() {
@@ -69,8 +62,8 @@ since() {
               what, NR, p50[int((NR + 1) / 2)], p99[int((NR + 1) / 2)], p99[NR], bad }'
 }
 lines() { wc -l <"$work/seconds"; }
-sleep 15
-since 3 "before"
+sleep "$time_s"
+since $((time_s / 5)) "before"
 step() { # what, command ...
     local what=$1 at moved
     shift
@@ -82,9 +75,9 @@ step() { # what, command ...
 step "while n4 joins" node add "$(peer 4)"
 "$binary" node list
 at=$(lines)
-sleep 15
+sleep "$time_s"
 since "$at" "after"
 step "while n4 leaves" node remove 4
 at=$(lines)
-sleep 10
+sleep "$time_s"
 since "$at" "after"

@@ -2,37 +2,30 @@
 # Whether nodes stay within memory_limit: 500 clients write values of 10 bytes to 1 MiB as fast as they can, by HTTP and
 # the Redis protocol. After a third of the time one node is killed, and an empty one takes its place. Needs curl.
 #
-#   docs/benchmarks/memory.sh [path of the binary]        TIME_S=1800 LIMIT_MIB=1024
+#   bench/scripts/memory.sh [path of the binary]        TIME_S=1800 LIMIT_MIB=1024 CONNECTIONS=50
 set -euo pipefail
-binary=$(realpath "${1:-target/release/steadfast}")
-. "$(dirname "$0")/nodes.sh"
-need curl "$binary"
+. "$(dirname "$0")/lib/nodes.sh"
 time_s=${TIME_S:-1800} limit_mib=${LIMIT_MIB:-1024}
 
-http() { echo "127.0.0.1:$((11300 + $1))"; }
-peer() { echo "127.0.0.1:$((11400 + $1))"; }
-redis() { echo "127.0.0.1:$((11500 + $1))"; }
 cli() { "$binary" -q --endpoint "$(http 1)" "$@"; }
 over=0
 report() {
     local peak_mib parts
-    peak_mib=$(awk '/VmHWM/ { print int($2 / 1024) }' "/proc/${pids[$1 - 1]}/status")
+    peak_mib=$(awk '/VmHWM/ { print int($2 / 1024) }' "/proc/${nodes[$1]}/status")
     parts=$(curl -sf "http://$(http "$1")/metrics" | awk -F'[" ]' '/^steadfast_memory_bytes/ { printf " %s %d", $2, $4 / 2^20 }')
     echo "node $1: peak $peak_mib of $limit_mib MiB; now$parts"
     ((peak_mib < limit_mib)) || over=1
 }
 
-for node in 1 2 3 4; do
-    STEADFAST_MEMORY_LIMIT=${limit_mib}MiB STEADFAST_REDIS=$(redis $node) start_node $node "$(http $node)" "$(peer $node)"
-    await_nodes "$(http $node)"
-done
-cli cluster init --eviction s3-fifo --node "$(peer 1)" --node "$(peer 2)" --node "$(peer 3)" >/dev/null
+export STEADFAST_MEMORY_LIMIT=${limit_mib}MiB
+start_cluster --eviction s3-fifo
+start_nodes 4
 
 loads=()
 for protocol in http redis; do
     for size in 10 1KiB 16KiB 128KiB 1MiB; do
         # Loads with as many keys would draw the same ones.
-        "$binary" bench --protocol $protocol --endpoint "$($protocol 1)" --endpoint "$($protocol 2)" --reads 0 --connections 50 \
+        "$binary" bench --protocol $protocol --endpoint "$($protocol 1)" --endpoint "$($protocol 2)" --reads 0 --connections "${CONNECTIONS:-50}" \
             --keys $((900000000 + 1000003 * ${#loads[@]})) --value-size $size --time "${time_s}s" &>"$work/$protocol-$size.load" &
         loads+=($!)
     done
@@ -42,11 +35,12 @@ pids+=("${loads[@]}")
 sleep $((time_s / 3))
 for load in "${loads[@]}"; do kill -0 "$load" || { cat "$work"/*.load; exit 1; }; done
 report 3
-disown "${pids[2]}" && kill -9 "${pids[2]}"
-sleep 10
+disown "${nodes[3]}" && kill -9 "${nodes[3]}"
+unset 'nodes[3]'
+sleep $((time_s < 60 ? time_s / 6 : 10))
 began=$SECONDS
 # It is refused while the log waits for a snapshot.
-until cli node replace 3 --with "$(peer 4)" --yes --wait >/dev/null; do ((SECONDS < time_s)); sleep 1; done
+until cli node replace 3 --with "$(peer 4)" --yes --wait >/dev/null; do ((SECONDS < time_s + 30)); sleep 1; done
 echo "node 4 has replaced node 3 after $((SECONDS - began)) s"
 # Requests fail when a node is killed: each load says how many.
 wait "${loads[@]}" || true
