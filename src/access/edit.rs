@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_raft::command::access::{Grant, User, UserToken, Users};
-use steadfast_raft::data::access::{Need, Permission};
+use steadfast_raft::data::access::{Category, Need, Permission};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use steadfast_raft::node::api::RequestError;
@@ -75,7 +75,7 @@ impl Gate {
         loop {
             let before = node.newest_users(deadline).await?;
             // Check against the latest users: the node that authenticated the caller may be behind.
-            let permission = Permission::new("ACL", "admin", Need::Admin);
+            let permission = Permission::new("ACL", Category::Admin, Need::Admin);
             node.permit(|rights| rights.check(&permission, [])).map_err(RequestError::from)?;
             let mut users = Users::clone(&before);
             self.apply(edit, &mut users, node.wall_ms()).await?;

@@ -10,7 +10,7 @@ use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use steadfast_cli::api::problem::{Problem, Retry};
-use steadfast_raft::data::access::{Need, Permission};
+use steadfast_raft::data::access::{Category, Need, Permission};
 use steadfast_raft::limits;
 use steadfast_raft::node::Node;
 use subtle::ConstantTimeEq;
@@ -131,7 +131,7 @@ pub(super) async fn administer(
     route: &Route,
     mut request: Request,
 ) -> Handled {
-    let permission = Permission::new(route.name, "admin", Need::Admin);
+    let permission = Permission::new(route.name, Category::Admin, Need::Admin);
     let permit = || match login.node.permit(|rights| rights.check(&permission, [])) {
         Ok(_) => Ok(()),
         Err(_) => {

@@ -105,7 +105,7 @@ fn number(words: &[Bytes], default: usize) -> Result<usize, Failure> {
 }
 
 fn groups() -> BTreeSet<&'static str> {
-    permissions::all().map(|it| it.group).chain(["read", "write", "dangerous"]).collect()
+    permissions::all().map(|it| it.category.name()).chain(["read", "write", "dangerous"]).collect()
 }
 
 /// Returns the users that this node knows, `default` among them.

@@ -1,7 +1,7 @@
 //! The commands that a connection handles itself, as listed by `COMMAND` and the manual.
 
 use steadfast_raft::data::Keys;
-use steadfast_raft::data::access::{Need, Permission};
+use steadfast_raft::data::access::{Category, Need, Permission};
 
 /// Such a command.
 #[derive(Debug)]
@@ -18,20 +18,21 @@ pub(super) struct ConnectionCommand {
 /// Who may run a command.
 #[derive(Clone, Copy, Debug)]
 struct Access {
-    group: &'static str,
+    category: Category,
     need: Need,
     /// The subcommands that this holds for, if not for all. The others are for administrators.
     only: Option<&'static str>,
 }
 
-const OPEN: Access = Access { group: "connection", need: Need::Nothing, only: None };
-const CONNECTION: Access = Access { group: "connection", need: Need::Login, only: None };
-const TRANSACTION: Access = Access { group: "transaction", need: Need::Login, only: None };
-const READ: Access = Access { group: "keyspace", need: Need::Read, only: None };
-const WRITE: Access = Access { group: "keyspace", need: Need::Write, only: None };
-const PUBSUB: Access = Access { group: "pubsub", need: Need::Channel, only: None };
-const SCRIPTING: Access = Access { group: "scripting", need: Need::Read, only: None };
-const ADMIN: Access = Access { group: "admin", need: Need::Admin, only: None };
+const OPEN: Access = Access { category: Category::Connection, need: Need::Nothing, only: None };
+const CONNECTION: Access = Access { category: Category::Connection, need: Need::Login, only: None };
+const TRANSACTION: Access =
+    Access { category: Category::Transaction, need: Need::Login, only: None };
+const READ: Access = Access { category: Category::Keyspace, need: Need::Read, only: None };
+const WRITE: Access = Access { category: Category::Keyspace, need: Need::Write, only: None };
+const PUBSUB: Access = Access { category: Category::PubSub, need: Need::Channel, only: None };
+const SCRIPTING: Access = Access { category: Category::Scripting, need: Need::Read, only: None };
+const ADMIN: Access = Access { category: Category::Admin, need: Need::Admin, only: None };
 
 impl Access {
     const fn only(self, subcommands: &'static str) -> Self {
@@ -61,8 +62,8 @@ impl ConnectionCommand {
         let is_listed =
             |only: &str| only.split(' ').any(|it| first.eq_ignore_ascii_case(it.as_bytes()));
         let holds = first.is_empty() || self.access.only.is_none_or(is_listed);
-        let Access { group, need, .. } = if holds { self.access } else { ADMIN };
-        Permission::new(self.name, group, need)
+        let Access { category, need, .. } = if holds { self.access } else { ADMIN };
+        Permission::new(self.name, category, need)
     }
 
     /// Returns which arguments cluster clients route by: keys and shard channels.

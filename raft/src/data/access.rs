@@ -4,7 +4,7 @@
 //! and a prefix of the key: two roles together allow what each does, and nothing more.
 
 use super::keyspace::event::{KEYEVENT_PREFIX, KEYSPACE_PREFIX};
-use super::{OPERATION_PATHS, Operation, Run};
+use super::{Operation, Run};
 use crate::command::Command;
 use crate::command::access::{Grant, Rights};
 use crate::command::call::Call;
@@ -29,13 +29,61 @@ pub enum Need {
     Admin,
 }
 
+/// A group of commands that a rule can name as `@string`, as in Redis's ACL. Stored rules hold these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "Redis's names")]
+pub enum Category {
+    Admin,
+    Bitmap,
+    Bloom,
+    Connection,
+    Geo,
+    Hash,
+    HyperLogLog,
+    Keyspace,
+    List,
+    PubSub,
+    Scripting,
+    Set,
+    SortedSet,
+    Stream,
+    String,
+    Transaction,
+    Watch,
+}
+
+impl Category {
+    /// Returns its name in rules, without the `@`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Admin => "admin",
+            Self::Bitmap => "bitmap",
+            Self::Bloom => "bloom",
+            Self::Connection => "connection",
+            Self::Geo => "geo",
+            Self::Hash => "hash",
+            Self::HyperLogLog => "hyperloglog",
+            Self::Keyspace => "keyspace",
+            Self::List => "list",
+            Self::PubSub => "pubsub",
+            Self::Scripting => "scripting",
+            Self::Set => "set",
+            Self::SortedSet => "sortedset",
+            Self::Stream => "stream",
+            Self::String => "string",
+            Self::Transaction => "transaction",
+            Self::Watch => "watch",
+        }
+    }
+}
+
 /// A command, as roles know it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Permission {
     /// Its name.
     pub name: &'static str,
-    /// Its group: what `ACL CAT` calls a category.
-    pub group: &'static str,
+    /// What `ACL CAT` lists it under.
+    pub category: Category,
     /// What it requires of its caller.
     pub need: Need,
 }
@@ -62,52 +110,42 @@ const DANGEROUS: [&str; 6] = ["FLUSHALL", "FLUSHDB", "KEYS", "RESTORE", "SORT", 
 
 impl Permission {
     /// Reading a value, also over HTTP.
-    pub const GET: Self = Self::new("GET", "string", Need::Read);
+    pub const GET: Self = Self::new("GET", Category::String, Need::Read);
     /// Storing one.
-    pub const SET: Self = Self::new("SET", "string", Need::Write);
+    pub const SET: Self = Self::new("SET", Category::String, Need::Write);
     /// Counting.
-    pub const INCRBY: Self = Self::new("INCRBY", "string", Need::Write);
+    pub const INCRBY: Self = Self::new("INCRBY", Category::String, Need::Write);
     /// Deleting a key.
-    pub const DEL: Self = Self::new("DEL", "keyspace", Need::Write);
+    pub const DEL: Self = Self::new("DEL", Category::Keyspace, Need::Write);
     /// Listing keys.
-    pub const SCAN: Self = Self::new("SCAN", "keyspace", Need::Read);
+    pub const SCAN: Self = Self::new("SCAN", Category::Keyspace, Need::Read);
     /// Reading whatever a key holds, as exports and lists with values do.
-    pub const DUMP: Self = Self::new("DUMP", "keyspace", Need::Read);
+    pub const DUMP: Self = Self::new("DUMP", Category::Keyspace, Need::Read);
     /// Publishing.
-    pub const PUBLISH: Self = Self::new("PUBLISH", "pubsub", Need::Channel);
+    pub const PUBLISH: Self = Self::new("PUBLISH", Category::PubSub, Need::Channel);
     /// Subscribing.
-    pub const SUBSCRIBE: Self = Self::new("SUBSCRIBE", "pubsub", Need::Channel);
+    pub const SUBSCRIBE: Self = Self::new("SUBSCRIBE", Category::PubSub, Need::Channel);
     /// Following changes.
-    pub const WATCH: Self = Self::new("WATCH", "watch", Need::Watch);
+    pub const WATCH: Self = Self::new("WATCH", Category::Watch, Need::Watch);
 
     /// Declares one.
-    pub const fn new(name: &'static str, group: &'static str, need: Need) -> Self {
-        Self { name, group, need }
+    pub const fn new(name: &'static str, category: Category, need: Need) -> Self {
+        Self { name, category, need }
     }
 
-    /// Returns that of the operation with this number. Its group is where it is declared.
+    /// Returns that of the operation with this number.
     ///
     /// # Panics
     ///
     /// If there is no such operation.
     pub fn of(number: u16) -> Self {
         let operation = Operation::numbered(number).expect("calls are of listed operations");
-        let group = match OPERATION_PATHS[usize::from(number) - 1] {
-            ["string", "bits" | "bitfield"] => "bitmap",
-            ["string", "hyperloglog"] => "hyperloglog",
-            ["key", "lease"] => "string",
-            ["key", _] => "keyspace",
-            ["zset", "geo"] => "geo",
-            ["zset", _] => "sortedset",
-            ["script", _] => "scripting",
-            [folder, _] => folder,
-        };
         let need = match operation.run {
             // Each command of a script is checked when it runs.
             Run::Read(_) | Run::Script(_) => Need::Read,
             Run::Write(_) | Run::Copy(_) | Run::Ahead(_) => Need::Write,
         };
-        Self::new(operation.name, group, need)
+        Self::new(operation.name, operation.category, need)
     }
 
     /// Whether a rule's name (`get`, `@string`, `@read`, ...) matches this command.
@@ -115,10 +153,10 @@ impl Permission {
         match name.strip_prefix('@') {
             None => name.eq_ignore_ascii_case(self.name),
             Some("all") => true,
-            Some("read") => self.need == Need::Read && self.group != "scripting",
+            Some("read") => self.need == Need::Read && self.category != Category::Scripting,
             Some("write") => self.need == Need::Write,
             Some("dangerous") => self.need == Need::Admin || DANGEROUS.contains(&self.name),
-            Some(group) => group == self.group,
+            Some(category) => category == self.category.name(),
         }
     }
 }

@@ -71,8 +71,6 @@ macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
         /// All operations. The first has number 1.
         pub const OPERATIONS: &[&Operation] = &[$($(&$folder::$file$(::$name)*,)*)*];
-        /// Where each is declared, which makes its group in roles.
-        const OPERATION_PATHS: &[[&str; 2]] = &[$($([stringify!($folder), stringify!($file)],)*)*];
         /// The release that brought each.
         const OPERATION_RELEASES: &[Release] = &[$($((Release::$release, stringify!($file)).0,)*)*];
     };
@@ -300,6 +298,8 @@ pub struct Operation {
     pub words: &'static str,
     /// What it does, in a sentence.
     pub summary: &'static str,
+    /// What `ACL CAT` lists it under.
+    pub category: access::Category,
     /// Which of its arguments are keys.
     pub keys: Keys,
     /// What it does.

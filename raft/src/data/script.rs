@@ -24,6 +24,7 @@ use super::keyspace::{Changes, Keyspace, View};
 use super::{Failure, Keys, Operation, Run, limit, one, read};
 use crate::command::access::Rights;
 use crate::command::call::{Batch, Call, Output, Published, ScriptTime};
+use crate::data::access::Category;
 use crate::limits;
 use crate::types::{LogTime, Slot};
 
@@ -32,7 +33,14 @@ const HASHED_WORDS: &str = "sha1 numkeys [key ...] [arg ...]";
 const FUNCTION_WORDS: &str = "function numkeys [key ...] [arg ...]";
 
 const fn script(name: &'static str, words: &'static str, summary: &'static str) -> Operation {
-    Operation { name, words, summary, keys: Keys::COUNTED_BY_SECOND, run: Run::Script(check) }
+    Operation {
+        name,
+        words,
+        summary,
+        category: Category::Scripting,
+        keys: Keys::COUNTED_BY_SECOND,
+        run: Run::Script(check),
+    }
 }
 
 /// Runs a script's source.

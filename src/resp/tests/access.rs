@@ -85,8 +85,8 @@ fn every_command_is_allowed_or_refused_as_declared() {
             };
             assert_eq!(seen, allowed(need), "{name} {words}");
             let needs = match on {
-                ", on nothing" => format!("`@{}`", permission.group),
-                on => format!("`@{}`, {:?}{on}", permission.group, permission.need),
+                ", on nothing" => format!("`@{}`", permission.category.name()),
+                on => format!("`@{}`, {:?}{on}", permission.category.name(), permission.need),
             };
             table.push((needs.to_lowercase(), name, seen));
         }

@@ -5,6 +5,7 @@
 use super::get::NOT_FOUND;
 use super::{Bloom, CAPACITY_MAX, EXPANSION_MAX, HASHES_MAX, Header, address, is_record};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::number::float;
 use crate::data::{Failure, Keys, Operation, Run, Write};
@@ -15,6 +16,7 @@ pub const BF_RESERVE: Operation = Operation {
     name: "BF.RESERVE",
     words: "key error_rate capacity [EXPANSION expansion] [NONSCALING]",
     summary: "Creates an empty Bloom filter.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, hashes, capacity) = (args.key()?, hashes(args)?, capacity(args)?);
@@ -44,6 +46,7 @@ pub const BF_ADD: Operation = Operation {
     name: "BF.ADD",
     words: "key item",
     summary: "Adds an item to a Bloom filter and returns whether it is new.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Copy(|args| {
         let (key, item) = (args.key()?, args.value()?);
@@ -61,6 +64,7 @@ pub const BF_MADD: Operation = Operation {
     name: "BF.MADD",
     words: "key item [item ...]",
     summary: "Adds items to a Bloom filter and returns whether each is new.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Copy(|args| Ok(add_all(args.key()?, Some(Header::DEFAULT), args.values()?))),
 };
@@ -70,6 +74,7 @@ pub const BF_INSERT: Operation = Operation {
     name: "BF.INSERT",
     words: "key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
     summary: "Like BF.MADD, but creates a missing filter with these parameters.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Copy(|args| {
         let key = args.key()?;
@@ -97,6 +102,7 @@ pub const BF_LOAD: Operation = Operation {
     name: "BF.LOAD",
     words: "key item [item ...]",
     summary: "Restores a Bloom filter from the output of ITEMS, in order.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, records) = (args.key()?, args.values()?);

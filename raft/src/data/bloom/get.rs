@@ -2,6 +2,7 @@
 
 use super::Bloom;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Keys, Operation, Run};
 use crate::types::Value;
 
@@ -22,6 +23,7 @@ pub const BF_EXISTS: Operation = Operation {
     name: "BF.EXISTS",
     words: "key item",
     summary: "Returns 1 if an item was probably added to a Bloom filter, and 0 if it certainly was not.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, item) = (args.key()?, args.value()?);
@@ -34,6 +36,7 @@ pub const BF_MEXISTS: Operation = Operation {
     name: "BF.MEXISTS",
     words: "key item [item ...]",
     summary: "Like BF.EXISTS, for multiple items.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, items) = (args.key()?, args.values()?);
@@ -49,6 +52,7 @@ pub const BF_CARD: Operation = Operation {
     name: "BF.CARD",
     words: "key",
     summary: "Returns the number of unique items added to a Bloom filter.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -63,6 +67,7 @@ pub const BF_INFO: Operation = Operation {
     name: "BF.INFO",
     words: "key [CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION]",
     summary: "Returns a Bloom filter's capacity, allocated bytes, sub-filters, items and expansion rate, or one of them.",
+    category: Category::Bloom,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{END_MAX, Hash, Seen};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, MILLISECOND, Moment, NOT_AN_INTEGER, SECOND, integer};
 use crate::data::key::expire::Only;
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
@@ -15,6 +16,7 @@ pub const HEXPIRE: Operation = Operation {
     name: "HEXPIRE",
     words: "key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Sets the TTL of hash fields in seconds. Returns per field: 1 if set, 0 if the condition failed, 2 if deleted, -2 if missing.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
@@ -24,6 +26,7 @@ pub const HPEXPIRE: Operation = Operation {
     name: "HPEXPIRE",
     words: "key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, in milliseconds.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
 };
@@ -33,6 +36,7 @@ pub const HEXPIREAT: Operation = Operation {
     name: "HEXPIREAT",
     words: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, with a Unix time in seconds.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
 };
@@ -42,6 +46,7 @@ pub const HPEXPIREAT: Operation = Operation {
     name: "HPEXPIREAT",
     words: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIREAT, in milliseconds.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
 };
@@ -51,6 +56,7 @@ pub const HPERSIST: Operation = Operation {
     name: "HPERSIST",
     words: "key FIELDS numfields field [field ...]",
     summary: "Removes the TTL of hash fields. Returns per field: 1 if removed, -1 if it had none, -2 if missing.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, fields(args)?);
@@ -74,6 +80,7 @@ pub const HTTL: Operation = Operation {
     name: "HTTL",
     words: "key FIELDS numfields field [field ...]",
     summary: "Returns the TTL of hash fields in seconds: -1 if none, -2 if missing.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
 };
@@ -83,6 +90,7 @@ pub const HPTTL: Operation = Operation {
     name: "HPTTL",
     words: "key FIELDS numfields field [field ...]",
     summary: "Like HTTL, in milliseconds.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, u64::saturating_sub)),
 };
@@ -92,6 +100,7 @@ pub const HEXPIRETIME: Operation = Operation {
     name: "HEXPIRETIME",
     words: "key FIELDS numfields field [field ...]",
     summary: "Returns the expiry of hash fields as a Unix time in seconds: -1 if none, -2 if missing.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, _now| end.div_ceil(1_000))),
 };
@@ -101,6 +110,7 @@ pub const HPEXPIRETIME: Operation = Operation {
     name: "HPEXPIRETIME",
     words: "key FIELDS numfields field [field ...]",
     summary: "Like HEXPIRETIME, in milliseconds.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, _now| end)),
 };
@@ -110,6 +120,7 @@ pub const HGETEX: Operation = Operation {
     name: "HGETEX",
     words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] FIELDS numfields field [field ...]",
     summary: "Returns the values of hash fields and sets their expiry.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, asked) = (args.key()?, Asked::parse(args, Width::Names)?);
@@ -135,6 +146,7 @@ pub const HGETDEL: Operation = Operation {
     name: "HGETDEL",
     words: "key FIELDS numfields field [field ...]",
     summary: "Returns the values of hash fields and deletes them.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, fields(args)?);
@@ -164,6 +176,7 @@ pub const HSETEX: Operation = Operation {
     name: "HSETEX",
     words: "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
     summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, asked) = (args.key()?, Asked::parse(args, Width::Pairs)?);

@@ -2,6 +2,7 @@
 
 use super::Seen;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::Args;
 use crate::data::keyspace::View;
 use crate::data::map::Pair;
@@ -17,6 +18,7 @@ pub const HGET: Operation = Operation {
     name: "HGET",
     words: "key field",
     summary: "Returns the value of a hash field.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
@@ -32,6 +34,7 @@ pub const HMGET: Operation = Operation {
     name: "HMGET",
     words: "key field [field ...]",
     summary: "Returns the values of multiple hash fields.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, fields) = (args.key()?, args.values()?);
@@ -51,6 +54,7 @@ pub const HGETALL: Operation = Operation {
     name: "HGETALL",
     words: "key",
     summary: "Returns all fields and values of a hash.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -71,6 +75,7 @@ pub const HKEYS: Operation = Operation {
     name: "HKEYS",
     words: "key",
     summary: "Returns all field names of a hash.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| all(args, |pair| pair.name)),
 };
@@ -80,6 +85,7 @@ pub const HVALS: Operation = Operation {
     name: "HVALS",
     words: "key",
     summary: "Returns all values of a hash.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| all(args, |pair| pair.value)),
 };
@@ -89,6 +95,7 @@ pub const HLEN: Operation = Operation {
     name: "HLEN",
     words: "key",
     summary: "Returns the number of fields in a hash.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -101,6 +108,7 @@ pub const HEXISTS: Operation = Operation {
     name: "HEXISTS",
     words: "key field",
     summary: "Returns whether a hash has a field.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
@@ -117,6 +125,7 @@ pub const HSTRLEN: Operation = Operation {
     name: "HSTRLEN",
     words: "key field",
     summary: "Returns the length of a hash field's value.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
@@ -133,6 +142,7 @@ pub const HRANDFIELD: Operation = Operation {
     name: "HRANDFIELD",
     words: "key [count [WITHVALUES]]",
     summary: "Returns random fields of a hash. A negative count allows duplicates.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         scan::random(args, "WITHVALUES", names, |pair| Output::Bytes(pair.value.to_bytes()))
@@ -144,6 +154,7 @@ pub const HSCAN: Operation = Operation {
     name: "HSCAN",
     words: scan::WORDS,
     summary: "Iterates over a hash. The cursor starts and ends at 0.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         scan::scan(args, names, |pair| Some(Output::Bytes(pair.value.to_bytes())))

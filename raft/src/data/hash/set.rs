@@ -2,6 +2,7 @@
 
 use super::Hash;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, integer};
 use crate::data::number::{long_float, sum};
 use crate::data::sequence::Item;
@@ -13,6 +14,7 @@ pub const HSET: Operation = Operation {
     name: "HSET",
     words: "key field value [field value ...]",
     summary: "Sets hash fields and returns the number added.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| set(args, Output::count)),
 };
@@ -22,6 +24,7 @@ pub const HMSET: Operation = Operation {
     name: "HMSET",
     words: "key field value [field value ...]",
     summary: "Sets hash fields.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| set(args, |_new| Output::Done)),
 };
@@ -31,6 +34,7 @@ pub const HSETNX: Operation = Operation {
     name: "HSETNX",
     words: "key field value",
     summary: "Sets a hash field only if it does not exist.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, value) = (args.key()?, args.value()?, args.value()?);
@@ -50,6 +54,7 @@ pub const HDEL: Operation = Operation {
     name: "HDEL",
     words: "key field [field ...]",
     summary: "Deletes hash fields and returns the number deleted.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, args.values()?);
@@ -68,6 +73,7 @@ pub const HINCRBY: Operation = Operation {
     name: "HINCRBY",
     words: "key field increment",
     summary: "Increments a hash field by an integer.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.integer()?);
@@ -95,6 +101,7 @@ pub const HINCRBYFLOAT: Operation = Operation {
     name: "HINCRBYFLOAT",
     words: "key field increment",
     summary: "Increments a hash field by a floating-point number.",
+    category: Category::Hash,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.value()?);

@@ -2,6 +2,7 @@
 
 use crate::command::call::Output;
 use crate::command::{CommandResult, Condition};
+use crate::data::access::Category;
 use crate::data::args::SYNTAX_ERROR;
 use crate::data::keyspace::Edit;
 use crate::data::{Keys, Operation, Run};
@@ -22,6 +23,7 @@ pub const DELPREFIX: Operation = Operation {
     name: "DELPREFIX",
     words: "prefix count [ALL]",
     summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
+    category: Category::Keyspace,
     keys: Keys::NONE,
     run: Run::Write(|args| {
         let prefix = args.bytes()?.clone();
@@ -51,6 +53,7 @@ pub const DEL: Operation = Operation {
     name: "DEL",
     words: "key [key ...]",
     summary: "Deletes keys and returns the number deleted.",
+    category: Category::Keyspace,
     keys: Keys::ALL,
     run: Run::Write(|args| {
         let keys = args.keys()?;

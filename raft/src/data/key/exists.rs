@@ -1,6 +1,7 @@
 //! Existence and types of keys.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Keys, Operation, Run};
 
 /// Counts the keys that exist.
@@ -8,6 +9,7 @@ pub const EXISTS: Operation = Operation {
     name: "EXISTS",
     words: "key [key ...]",
     summary: "Returns how many of the keys exist. A repeated key counts each time.",
+    category: Category::Keyspace,
     keys: Keys::ALL,
     run: Run::Read(|args| {
         let keys = args.keys()?;
@@ -23,6 +25,7 @@ pub const DBSIZE: Operation = Operation {
     name: "DBSIZE",
     words: "",
     summary: "Returns the number of keys.",
+    category: Category::Keyspace,
     keys: Keys::NONE,
     run: Run::Read(|_args| {
         Ok(Box::new(|view| Ok(Output::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
@@ -37,6 +40,7 @@ pub const RANDOMKEY: Operation = Operation {
     name: "RANDOMKEY",
     words: "number",
     summary: "Returns a random key.",
+    category: Category::Keyspace,
     keys: Keys::NONE,
     run: Run::Read(|args| {
         let number = args.integer()?.cast_unsigned();
@@ -52,6 +56,7 @@ pub const TYPE: Operation = Operation {
     name: "TYPE",
     words: "key",
     summary: "Returns a key's type: string, hash, list, set, zset, stream, MBbloom-- (Bloom filter) or none.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;

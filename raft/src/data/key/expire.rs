@@ -1,6 +1,7 @@
 //! `EXPIRE` and its family: setting a key's deadline.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, MILLISECOND, Moment, SECOND, echoed};
 use crate::data::keyspace::Edit;
 use crate::data::{Failure, Keys, Operation, Run, Write};
@@ -11,6 +12,7 @@ pub const EXPIRE: Operation = Operation {
     name: "EXPIRE",
     words: "key seconds [NX|XX|GT|LT]",
     summary: "Sets a key's TTL in seconds.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
@@ -20,6 +22,7 @@ pub const PEXPIRE: Operation = Operation {
     name: "PEXPIRE",
     words: "key milliseconds [NX|XX|GT|LT]",
     summary: "Sets a key's TTL in milliseconds.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
 };
@@ -29,6 +32,7 @@ pub const EXPIREAT: Operation = Operation {
     name: "EXPIREAT",
     words: "key unix-time-seconds [NX|XX|GT|LT]",
     summary: "Sets a key's expiry as a Unix time.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
 };
@@ -38,6 +42,7 @@ pub const PEXPIREAT: Operation = Operation {
     name: "PEXPIREAT",
     words: "key unix-time-milliseconds [NX|XX|GT|LT]",
     summary: "Like EXPIREAT, in milliseconds.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
 };

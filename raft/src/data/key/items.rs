@@ -1,6 +1,7 @@
 //! `ITEMS`: paging through any collection, for exports.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::collection::Collection;
 use crate::data::map::Pair;
 use crate::data::sequence::Item;
@@ -12,6 +13,7 @@ pub const ITEMS: Operation = Operation {
     name: "ITEMS",
     words: "key place count",
     summary: "Iterates over a collection. Returns its type, revision, next cursor, a page of elements, and any hash field expiries. The cursor starts and ends at 0.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, place, count) = (args.key()?, args.integer()?, args.integer()?);

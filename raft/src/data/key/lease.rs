@@ -7,6 +7,7 @@
 //! ```
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Keys, Operation, Run};
 use crate::limits;
 use crate::types::TtlMs;
@@ -16,6 +17,7 @@ pub const MISSLEASE: Operation = Operation {
     name: "MISSLEASE",
     words: "key milliseconds",
     summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

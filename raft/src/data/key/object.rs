@@ -1,6 +1,7 @@
 //! A key's encoding and memory usage.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{SYNTAX_ERROR, integer};
 use crate::data::collection::Collection;
 use crate::data::keyspace::counted_bytes;
@@ -21,6 +22,7 @@ pub const OBJECT: Operation = Operation {
     name: "OBJECT",
     words: "ENCODING|REFCOUNT key",
     summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
+    category: Category::Keyspace,
     keys: Keys::SECOND,
     run: Run::Read(|args| {
         let what =
@@ -47,6 +49,7 @@ pub const MEMORY: Operation = Operation {
     name: "MEMORY",
     words: "USAGE key [SAMPLES count]",
     summary: "Returns the memory usage of a key in bytes.",
+    category: Category::Keyspace,
     keys: Keys::SECOND,
     run: Run::Read(|args| {
         args.subcommand(&[("USAGE", "key [SAMPLES count]")])?;

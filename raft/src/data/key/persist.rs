@@ -2,6 +2,7 @@
 
 use super::expire::set_deadline;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Keys, Operation, Run};
 
 /// Takes the deadline away.
@@ -9,6 +10,7 @@ pub const PERSIST: Operation = Operation {
     name: "PERSIST",
     words: "key",
     summary: "Removes a key's TTL.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

@@ -1,6 +1,7 @@
 //! Moving and copying what is under a key. Both keys are in one slot.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{SYNTAX_ERROR, database};
 use crate::data::keyspace::Edit;
 use crate::data::{Failure, Keys, Operation, Run};
@@ -11,6 +12,7 @@ pub const RENAME: Operation = Operation {
     name: "RENAME",
     words: "key newkey",
     summary: "Renames a key, overwriting the destination.",
+    category: Category::Keyspace,
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let (from, to) = (args.key()?, args.key()?);
@@ -23,6 +25,7 @@ pub const RENAMENX: Operation = Operation {
     name: "RENAMENX",
     words: "key newkey",
     summary: "Renames a key only if the destination does not exist.",
+    category: Category::Keyspace,
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let (from, to) = (args.key()?, args.key()?);
@@ -35,6 +38,7 @@ pub const COPY: Operation = Operation {
     name: "COPY",
     words: "source destination [DB 0] [REPLACE]",
     summary: "Copies a key. Overwrites the destination only with REPLACE.",
+    category: Category::Keyspace,
     keys: Keys::TWO,
     run: Run::Copy(|args| {
         let (from, to) = (args.key()?, args.key()?);

@@ -12,6 +12,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use crate::command::call::{Call, Output};
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::collection::{Collection, Content};
 use crate::data::hash::Seen;
@@ -26,6 +27,7 @@ pub const SORT: Operation = Operation {
     name: "SORT",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]",
     summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
+    category: Category::Keyspace,
     keys: Keys::SORTED,
     run: Run::Copy(|args| {
         let mut sort = Sort::parse(args, true)?;
@@ -50,6 +52,7 @@ pub const SORT_RO: Operation = Operation {
     name: "SORT_RO",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
     summary: "Read-only variant of SORT.",
+    category: Category::Keyspace,
     keys: Keys::SORTED,
     run: Run::Read(|args| {
         let sort = Sort::parse(args, false)?;

@@ -1,6 +1,7 @@
 //! `TTL` and its family: reading a key's deadline.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::Args;
 use crate::data::{Failure, Keys, Operation, Read, Run};
 use crate::types::LogTime;
@@ -15,6 +16,7 @@ pub const TTL: Operation = Operation {
     name: "TTL",
     words: "key",
     summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, now| rounded(deadline - now))),
 };
@@ -24,6 +26,7 @@ pub const PTTL: Operation = Operation {
     name: "PTTL",
     words: "key",
     summary: "Like TTL, in milliseconds.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, now| deadline - now)),
 };
@@ -33,6 +36,7 @@ pub const EXPIRETIME: Operation = Operation {
     name: "EXPIRETIME",
     words: "key",
     summary: "Returns a key's expiry as a Unix time in seconds: -1 if none, -2 if missing.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, _now| rounded(deadline))),
 };
@@ -42,6 +46,7 @@ pub const PEXPIRETIME: Operation = Operation {
     name: "PEXPIRETIME",
     words: "key",
     summary: "Like EXPIRETIME, in milliseconds.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, _now| deadline)),
 };

@@ -2,6 +2,7 @@
 
 use super::List;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{SYNTAX_ERROR, positions};
 use crate::data::{Keys, Operation, Run};
 
@@ -10,6 +11,7 @@ pub const LSET: Operation = Operation {
     name: "LSET",
     words: "key index item",
     summary: "Sets a list element by index; -1 is the last.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, at, item) = (args.key()?, args.integer()?, args.value()?);
@@ -31,6 +33,7 @@ pub const LINSERT: Operation = Operation {
     name: "LINSERT",
     words: "key BEFORE|AFTER pivot item",
     summary: "Inserts an element before or after a pivot. Returns the list's length, or -1 if the pivot is missing.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -66,6 +69,7 @@ pub const LREM: Operation = Operation {
     name: "LREM",
     words: "key count item",
     summary: "Removes up to count matching elements from a list: from the tail if negative, all if 0. Returns the number removed.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, count, item) = (args.key()?, args.integer()?, args.value()?);
@@ -98,6 +102,7 @@ pub const LTRIM: Operation = Operation {
     name: "LTRIM",
     words: "key start stop",
     summary: "Trims a list to an inclusive index range; -1 is the last.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, first, last) = (args.key()?, args.integer()?, args.integer()?);

@@ -2,6 +2,7 @@
 
 use super::List;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
 use crate::data::{Failure, Keys, Operation, Run};
 
@@ -10,6 +11,7 @@ pub const LLEN: Operation = Operation {
     name: "LLEN",
     words: "key",
     summary: "Returns the length of a list.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -24,6 +26,7 @@ pub const LINDEX: Operation = Operation {
     name: "LINDEX",
     words: "key index",
     summary: "Returns a list element by index; -1 is the last.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, at) = (args.key()?, args.integer()?);
@@ -40,6 +43,7 @@ pub const LRANGE: Operation = Operation {
     name: "LRANGE",
     words: "key start stop",
     summary: "Returns the list elements in an inclusive index range; -1 is the last.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, first, last) = (args.key()?, args.integer()?, args.integer()?);
@@ -59,6 +63,7 @@ pub const LPOS: Operation = Operation {
     name: "LPOS",
     words: "key item [RANK rank] [COUNT count] [MAXLEN length]",
     summary: "Returns the indexes of matching list elements.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, wanted) = (args.key()?, args.value()?);

@@ -2,6 +2,7 @@
 
 use super::{End, List};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR, integer, wait_timeout};
 use crate::data::key::expire::set_deadline;
 use crate::data::keyspace::Edit;
@@ -14,6 +15,7 @@ pub const LPOP: Operation = Operation {
     name: "LPOP",
     words: "key [count]",
     summary: "Removes and returns the first elements of a list.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Left)),
 };
@@ -23,6 +25,7 @@ pub const RPOP: Operation = Operation {
     name: "RPOP",
     words: "key [count]",
     summary: "Removes and returns the last elements of a list.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Right)),
 };
@@ -32,6 +35,7 @@ pub const LMPOP: Operation = Operation {
     name: "LMPOP",
     words: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
+    category: Category::List,
     keys: Keys::COUNTED,
     run: Run::Write(pop_several),
 };
@@ -41,6 +45,7 @@ pub const BLPOP: Operation = Operation {
     name: "BLPOP",
     words: "key [key ...] timeout",
     summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
+    category: Category::List,
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Left)),
 };
@@ -50,6 +55,7 @@ pub const BRPOP: Operation = Operation {
     name: "BRPOP",
     words: "key [key ...] timeout",
     summary: "Like BLPOP, from the tail.",
+    category: Category::List,
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Right)),
 };
@@ -59,6 +65,7 @@ pub const BLMPOP: Operation = Operation {
     name: "BLMPOP",
     words: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Blocking variant of LMPOP.",
+    category: Category::List,
     keys: Keys::COUNTED_BY_SECOND,
     run: Run::Write(|args| {
         let timeout = args.bytes()?;
@@ -73,6 +80,7 @@ pub const LMOVE: Operation = Operation {
     name: "LMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT",
     summary: "Pops an element from one list, pushes it to another, and returns it.",
+    category: Category::List,
     keys: Keys::TWO,
     run: Run::Write(move_between),
 };
@@ -82,6 +90,7 @@ pub const BLMOVE: Operation = Operation {
     name: "BLMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
     summary: "Blocking variant of LMOVE.",
+    category: Category::List,
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_between(args)?;
@@ -95,6 +104,7 @@ pub const RPOPLPUSH: Operation = Operation {
     name: "RPOPLPUSH",
     words: "source destination",
     summary: "Moves the tail of one list to the head of another, and returns it.",
+    category: Category::List,
     keys: Keys::TWO,
     run: Run::Write(move_to_front),
 };
@@ -104,6 +114,7 @@ pub const BRPOPLPUSH: Operation = Operation {
     name: "BRPOPLPUSH",
     words: "source destination timeout",
     summary: "Blocking variant of RPOPLPUSH.",
+    category: Category::List,
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_to_front(args)?;

@@ -2,6 +2,7 @@
 
 use super::{End, List};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::Args;
 use crate::data::{Failure, Keys, Operation, Run, Write};
 
@@ -10,6 +11,7 @@ pub const LPUSH: Operation = Operation {
     name: "LPUSH",
     words: "key item [item ...]",
     summary: "Prepends elements to a list and returns its length.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Left, true)),
 };
@@ -19,6 +21,7 @@ pub const RPUSH: Operation = Operation {
     name: "RPUSH",
     words: "key item [item ...]",
     summary: "Appends elements to a list and returns its length.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Right, true)),
 };
@@ -28,6 +31,7 @@ pub const LPUSHX: Operation = Operation {
     name: "LPUSHX",
     words: "key item [item ...]",
     summary: "Like LPUSH, but only if the list exists.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Left, false)),
 };
@@ -37,6 +41,7 @@ pub const RPUSHX: Operation = Operation {
     name: "RPUSHX",
     words: "key item [item ...]",
     summary: "Like RPUSH, but only if the list exists.",
+    category: Category::List,
     keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Right, false)),
 };

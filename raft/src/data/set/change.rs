@@ -2,6 +2,7 @@
 
 use super::Set;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::map::Pair;
 use crate::data::{Failure, Keys, Operation, Run};
 
@@ -10,6 +11,7 @@ pub const SADD: Operation = Operation {
     name: "SADD",
     words: "key member [member ...]",
     summary: "Adds members to a set and returns the number added.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -27,6 +29,7 @@ pub const SREM: Operation = Operation {
     name: "SREM",
     words: "key member [member ...]",
     summary: "Removes members from a set and returns the number removed.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -44,6 +47,7 @@ pub const SMOVE: Operation = Operation {
     name: "SMOVE",
     words: "source destination member",
     summary: "Moves a member from one set to another.",
+    category: Category::Set,
     keys: Keys::TWO,
     run: Run::Write(|args| {
         let (from, to, member) = (args.key()?, args.key()?, args.value()?);
@@ -66,6 +70,7 @@ pub const SPOP: Operation = Operation {
     name: "SPOP",
     words: "key [count]",
     summary: "Removes and returns random members of a set.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

@@ -2,6 +2,7 @@
 
 use super::Set;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::collection::Content;
 use crate::data::context::{ReplyBudget, VisitBudget};
@@ -15,6 +16,7 @@ pub const SUNION: Operation = Operation {
     name: "SUNION",
     words: "key [key ...]",
     summary: "Returns the union of sets.",
+    category: Category::Set,
     keys: Keys::ALL,
     run: Run::Read(|args| read(args, union)),
 };
@@ -24,6 +26,7 @@ pub const SINTER: Operation = Operation {
     name: "SINTER",
     words: "key [key ...]",
     summary: "Returns the intersection of sets.",
+    category: Category::Set,
     keys: Keys::ALL,
     run: Run::Read(|args| read(args, common)),
 };
@@ -33,6 +36,7 @@ pub const SDIFF: Operation = Operation {
     name: "SDIFF",
     words: "key [key ...]",
     summary: "Returns the difference between the first set and the others.",
+    category: Category::Set,
     keys: Keys::ALL,
     run: Run::Read(|args| read(args, difference)),
 };
@@ -42,6 +46,7 @@ pub const SUNIONSTORE: Operation = Operation {
     name: "SUNIONSTORE",
     words: "destination key [key ...]",
     summary: "Stores the union of sets and returns its size.",
+    category: Category::Set,
     keys: Keys::ALL,
     run: Run::Copy(|args| store(args, union)),
 };
@@ -51,6 +56,7 @@ pub const SINTERSTORE: Operation = Operation {
     name: "SINTERSTORE",
     words: "destination key [key ...]",
     summary: "Stores the intersection of sets and returns its size.",
+    category: Category::Set,
     keys: Keys::ALL,
     run: Run::Copy(|args| store(args, common)),
 };
@@ -60,6 +66,7 @@ pub const SDIFFSTORE: Operation = Operation {
     name: "SDIFFSTORE",
     words: "destination key [key ...]",
     summary: "Stores the difference of sets and returns its size.",
+    category: Category::Set,
     keys: Keys::ALL,
     run: Run::Copy(|args| store(args, difference)),
 };
@@ -69,6 +76,7 @@ pub const SINTERCARD: Operation = Operation {
     name: "SINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
     summary: "Returns the size of the intersection of sets, up to a limit.",
+    category: Category::Set,
     keys: Keys::COUNTED,
     run: Run::Read(|args| {
         let too_few = "ERR Number of keys can't be greater than number of args";

@@ -2,6 +2,7 @@
 
 use super::Set;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Failure, Keys, Operation, Run, scan};
 
 /// Checks whether a member exists.
@@ -9,6 +10,7 @@ pub const SISMEMBER: Operation = Operation {
     name: "SISMEMBER",
     words: "key member",
     summary: "Returns whether a set has a member.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, member) = (args.key()?, args.value()?);
@@ -25,6 +27,7 @@ pub const SMISMEMBER: Operation = Operation {
     name: "SMISMEMBER",
     words: "key member [member ...]",
     summary: "Like SISMEMBER, for multiple members.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -44,6 +47,7 @@ pub const SCARD: Operation = Operation {
     name: "SCARD",
     words: "key",
     summary: "Returns the number of members in a set.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -58,6 +62,7 @@ pub const SMEMBERS: Operation = Operation {
     name: "SMEMBERS",
     words: "key",
     summary: "Returns all members of a set.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -76,6 +81,7 @@ pub const SRANDMEMBER: Operation = Operation {
     name: "SRANDMEMBER",
     words: "key [count]",
     summary: "Returns random members of a set. A negative count allows duplicates.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::random(args, "", Set::names, |_pair| Output::Nil)),
 };
@@ -85,6 +91,7 @@ pub const SSCAN: Operation = Operation {
     name: "SSCAN",
     words: scan::WORDS,
     summary: "Iterates over a set. The cursor starts and ends at 0.",
+    category: Category::Set,
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::scan(args, Set::names, |_pair| None)),
 };

@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::id::{Id, whole};
 use super::{Head, Stream, fits};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::{Failure, Keys, Operation, Run, Write, limit};
 use crate::limits;
@@ -14,6 +15,7 @@ pub const XADD: Operation = Operation {
     name: "XADD",
     words: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
     summary: "Appends an entry to a stream and returns its ID; * generates one.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(add),
 };
@@ -23,6 +25,7 @@ pub const XTRIM: Operation = Operation {
     name: "XTRIM",
     words: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
     summary: "Trims a stream to a maximum length or minimum ID, approximately with ~. Returns the number of entries removed.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -50,6 +53,7 @@ pub const XDEL: Operation = Operation {
     name: "XDEL",
     words: "key id [id ...]",
     summary: "Deletes stream entries and returns the number deleted.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, ids) = (args.key()?, ids(args)?);
@@ -67,6 +71,7 @@ pub const XSETID: Operation = Operation {
     name: "XSETID",
     words: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
     summary: "Sets a stream's last ID. New entries get greater IDs.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, last) = (args.key()?, Id::parse(args.bytes()?, 0)?);

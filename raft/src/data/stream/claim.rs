@@ -9,6 +9,7 @@ use super::group::{Group, Pending, name, no_group};
 use super::id::Id;
 use super::{Entry, INSTEAD, Stream};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
 use crate::types::{Key, LogTime};
@@ -18,6 +19,7 @@ pub const XACK: Operation = Operation {
     name: "XACK",
     words: "key group id [id ...]",
     summary: "Acknowledges a group's pending entries and returns their number.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, group, ids) = (args.key()?, name(args)?, ids(args)?);
@@ -36,6 +38,7 @@ pub const XPENDING: Operation = Operation {
     name: "XPENDING",
     words: "key group [[IDLE min-idle-time] start end count [consumer]]",
     summary: "Returns a summary of a group's pending entries, or a range of them with ID, consumer, idle milliseconds and delivery count.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);
@@ -54,6 +57,7 @@ pub const XCLAIM: Operation = Operation {
     name: "XCLAIM",
     words: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
     summary: "Transfers idle pending entries to a consumer and returns them.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(claim),
 };
@@ -63,6 +67,7 @@ pub const XAUTOCLAIM: Operation = Operation {
     name: "XAUTOCLAIM",
     words: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
     summary: "Like XCLAIM, scanning from an ID. Returns the next cursor, the claimed entries, and the IDs of deleted entries.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(claim_next),
 };

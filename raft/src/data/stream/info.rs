@@ -7,6 +7,7 @@ use super::id::Id;
 use super::manage::no_such_group;
 use super::{Entry, INSTEAD, Stream};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::Args;
 use crate::data::context::ReplyBudget;
 use crate::data::sequence::Item;
@@ -18,6 +19,7 @@ pub const XINFO: Operation = Operation {
     name: "XINFO",
     words: "STREAM|GROUPS|CONSUMERS key [group] [FULL [COUNT count]]",
     summary: "Describes a stream, its groups, or a group's consumers.",
+    category: Category::Stream,
     keys: Keys::SECOND,
     run: Run::Read(|args| {
         let what = args.subcommand(&[

@@ -6,6 +6,7 @@ use super::Stream;
 use super::group::{Group, name};
 use super::id::Id;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::Args;
 use crate::data::collection::Content;
 use crate::data::{Failure, Keys, Operation, Run, Write};
@@ -16,6 +17,7 @@ pub const XGROUP: Operation = Operation {
     name: "XGROUP",
     words: "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id|$|consumer] [MKSTREAM] [ENTRIESREAD entries-read]",
     summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",
+    category: Category::Stream,
     keys: Keys::SECOND,
     run: Run::Write(|args| {
         let what = args.subcommand(&[

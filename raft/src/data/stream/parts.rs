@@ -9,6 +9,7 @@ use super::group::{Group, Pending};
 use super::id::{ID_BYTES, Id};
 use super::{ENTRY, HEAD, Head, PENDING, Stream, TAKEN, is_record};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::sequence::Item;
 use crate::data::{Keys, Operation, Run};
 
@@ -17,6 +18,7 @@ pub const XLOAD: Operation = Operation {
     name: "XLOAD",
     words: "key item [item ...]",
     summary: "Restores a stream from the output of ITEMS.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, items) = (args.key()?, args.values()?);

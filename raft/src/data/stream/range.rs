@@ -3,6 +3,7 @@
 use super::id::Id;
 use super::{INSTEAD, Stream};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::{Failure, Keys, Operation, Read, Run};
 
@@ -11,6 +12,7 @@ pub const XLEN: Operation = Operation {
     name: "XLEN",
     words: "key",
     summary: "Returns the number of entries in a stream.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -25,6 +27,7 @@ pub const XRANGE: Operation = Operation {
     name: "XRANGE",
     words: "key start end [COUNT count]",
     summary: "Returns the stream entries in an ID range. - and + are the lowest and highest IDs, and ( excludes an ID.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Read(|args| range(args, false)),
 };
@@ -34,6 +37,7 @@ pub const XREVRANGE: Operation = Operation {
     name: "XREVRANGE",
     words: "key end start [COUNT count]",
     summary: "Like XRANGE, in reverse order.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Read(|args| range(args, true)),
 };

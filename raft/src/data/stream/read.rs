@@ -11,6 +11,7 @@ use super::group::{Group, Pending, name, no_group};
 use super::id::Id;
 use super::{Entry, INSTEAD, Stream};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::context::ReplyBudget;
 use crate::data::keyspace::Edit;
@@ -23,6 +24,7 @@ pub const XREAD: Operation = Operation {
     name: "XREAD",
     words: "[COUNT count] [BLOCK timeout] STREAMS key [key ...] id [id ...]",
     summary: "Returns up to count entries per stream after the given IDs; $ means only new ones. BLOCK waits up to that many milliseconds.",
+    category: Category::Stream,
     keys: Keys::AFTER_STREAMS,
     run: Run::Read(|args| {
         let Asked { count, streams, .. } = Asked::parse(args, false)?;
@@ -47,6 +49,7 @@ pub const XREADGROUP: Operation = Operation {
     name: "XREADGROUP",
     words: "GROUP group consumer [COUNT count] [BLOCK timeout] [NOACK] STREAMS key [key ...] id [id ...]",
     summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID.",
+    category: Category::Stream,
     keys: Keys::AFTER_STREAMS,
     run: Run::Write(|args| {
         let asked = Asked::parse(args, true)?;
@@ -74,6 +77,7 @@ pub const XUNREAD: Operation = Operation {
     name: "XUNREAD",
     words: "key group",
     summary: "Returns the number of entries not yet delivered to a group.",
+    category: Category::Stream,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);

@@ -2,6 +2,7 @@
 
 use super::{extended, replace};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Keys, Operation, Run, limit};
 
 /// Adds to the end of a value.
@@ -9,6 +10,7 @@ pub const APPEND: Operation = Operation {
     name: "APPEND",
     words: "key value",
     summary: "Appends to a string and returns its length.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, more) = (args.key()?, args.value()?);
@@ -27,6 +29,7 @@ pub const SETRANGE: Operation = Operation {
     name: "SETRANGE",
     words: "key offset value",
     summary: "Overwrites a string from an offset and returns its length.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, offset, part) = (args.key()?, args.integer()?, args.value()?);

@@ -3,6 +3,7 @@
 use super::bits::check_offset;
 use super::{extended, replace};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR, integer};
 use crate::data::stored::Plain;
 use crate::data::{Failure, Keys, Operation, Run};
@@ -12,6 +13,7 @@ pub const BITFIELD: Operation = Operation {
     name: "BITFIELD",
     words: "key [GET encoding offset | [OVERFLOW WRAP|SAT|FAIL] SET encoding offset value | INCRBY encoding offset increment ...]",
     summary: "Gets, sets and increments integers of up to 64 bits at any offset in a string.",
+    category: Category::Bitmap,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -35,6 +37,7 @@ pub const BITFIELD_RO: Operation = Operation {
     name: "BITFIELD_RO",
     words: "key [GET encoding offset [GET encoding offset ...]]",
     summary: "Read-only variant of BITFIELD.",
+    category: Category::Bitmap,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;

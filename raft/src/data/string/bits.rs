@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::{extended, range, replace};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::keyspace::View;
 use crate::data::stored::Plain;
@@ -16,6 +17,7 @@ pub const GETBIT: Operation = Operation {
     name: "GETBIT",
     words: "key offset",
     summary: "Returns the bit at an offset.",
+    category: Category::Bitmap,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, at) = (args.key()?, offset(args)?);
@@ -31,6 +33,7 @@ pub const SETBIT: Operation = Operation {
     name: "SETBIT",
     words: "key offset bit",
     summary: "Sets the bit at an offset and returns its old value.",
+    category: Category::Bitmap,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, at) = (args.key()?, offset(args)?);
@@ -55,6 +58,7 @@ pub const BITCOUNT: Operation = Operation {
     name: "BITCOUNT",
     words: "key [start end [BYTE|BIT]]",
     summary: "Counts the set bits in a string.",
+    category: Category::Bitmap,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -85,6 +89,7 @@ pub const BITPOS: Operation = Operation {
     name: "BITPOS",
     words: "key bit [start [end [BYTE|BIT]]]",
     summary: "Finds the first set or clear bit in a string.",
+    category: Category::Bitmap,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -117,6 +122,7 @@ pub const BITOP: Operation = Operation {
     name: "BITOP",
     words: "AND|OR|XOR|NOT destination key [key ...]",
     summary: "Stores the result of a bitwise operation and returns its length.",
+    category: Category::Bitmap,
     keys: Keys::ALL_FROM_SECOND,
     run: Run::Write(|args| {
         let combine: fn(u8, u8) -> u8 = match args.option().as_deref() {

@@ -2,6 +2,7 @@
 
 use super::replace;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{NOT_AN_INTEGER, integer};
 use crate::data::number::{long_float, sum};
 use crate::data::stored::Plain;
@@ -13,6 +14,7 @@ pub const INCR: Operation = Operation {
     name: "INCR",
     words: "key",
     summary: "Increments an integer by one.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| Ok(add(args.key()?, 1))),
 };
@@ -22,6 +24,7 @@ pub const DECR: Operation = Operation {
     name: "DECR",
     words: "key",
     summary: "Decrements an integer by one.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| Ok(add(args.key()?, -1))),
 };
@@ -31,6 +34,7 @@ pub const INCRBY: Operation = Operation {
     name: "INCRBY",
     words: "key increment",
     summary: "Increments an integer.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| Ok(add(args.key()?, args.integer()?))),
 };
@@ -40,6 +44,7 @@ pub const DECRBY: Operation = Operation {
     name: "DECRBY",
     words: "key decrement",
     summary: "Decrements an integer.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.integer()?);
@@ -52,6 +57,7 @@ pub const INCRBYFLOAT: Operation = Operation {
     name: "INCRBYFLOAT",
     words: "key increment",
     summary: "Increments a floating-point number.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.bytes()?.clone());

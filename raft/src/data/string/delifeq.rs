@@ -1,6 +1,7 @@
 //! `DELIFEQ`, as in Valkey 9: releases a lock only if the caller still holds it.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Keys, Operation, Run};
 
 /// Deletes a key if it has the given value.
@@ -8,6 +9,7 @@ pub const DELIFEQ: Operation = Operation {
     name: "DELIFEQ",
     words: "key value",
     summary: "Deletes a key if it has this value. Returns 1 if it was deleted, otherwise 0.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.bytes()?.clone());

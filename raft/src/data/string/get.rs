@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::range;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::Args;
 use crate::data::stored::Stored;
 use crate::data::{Failure, Keys, Operation, Read, Run, limit};
@@ -14,6 +15,7 @@ pub const GET: Operation = Operation {
     name: "GET",
     words: "key",
     summary: "Returns a value.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -29,6 +31,7 @@ pub const STRLEN: Operation = Operation {
     name: "STRLEN",
     words: "key",
     summary: "Returns the length of a string.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -44,6 +47,7 @@ pub const GETRANGE: Operation = Operation {
     name: "GETRANGE",
     words: "key start end",
     summary: "Returns a substring by inclusive byte offsets.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Read(part),
 };
@@ -65,6 +69,7 @@ pub const MGET: Operation = Operation {
     name: "MGET",
     words: "key [key ...]",
     summary: "Returns the values of multiple keys; nil if missing or not a string.",
+    category: Category::String,
     keys: Keys::ALL,
     run: Run::Read(|args| {
         let keys = args.keys()?;

@@ -1,6 +1,7 @@
 //! `GETDEL`: read and delete.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::{Keys, Operation, Run};
 
 /// Returns a value and deletes its key.
@@ -8,6 +9,7 @@ pub const GETDEL: Operation = Operation {
     name: "GETDEL",
     words: "key",
     summary: "Returns a value and deletes its key.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

@@ -1,6 +1,7 @@
 //! `GETEX`: reads a value and renews its TTL, as a sliding session needs.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::SYNTAX_ERROR;
 use crate::data::key::expire::set_deadline;
 use crate::data::{Keys, Operation, Run};
@@ -10,6 +11,7 @@ pub const GETEX: Operation = Operation {
     name: "GETEX",
     words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
     summary: "Returns a value and sets its key's expiry.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;

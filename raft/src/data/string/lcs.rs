@@ -1,6 +1,7 @@
 //! `LCS`: the longest common subsequence of two values.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::SYNTAX_ERROR;
 use crate::data::stored::Plain;
 use crate::data::{Failure, Keys, Operation, Run, limit};
@@ -13,6 +14,7 @@ pub const LCS: Operation = Operation {
     name: "LCS",
     words: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
     summary: "Returns the longest common subsequence of two strings.",
+    category: Category::String,
     keys: Keys::TWO,
     run: Run::Read(|args| {
         let (a, b) = (args.key()?, args.key()?);

@@ -1,6 +1,7 @@
 //! `SET` and its family: storing values.
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, MILLISECOND, Moment, SECOND, SYNTAX_ERROR};
 use crate::data::keyspace::Edit;
 use crate::data::stored::Stored;
@@ -12,6 +13,7 @@ pub const SET: Operation = Operation {
     name: "SET",
     words: "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
     summary: "Stores a value.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(set),
 };
@@ -21,6 +23,7 @@ pub const SETNX: Operation = Operation {
     name: "SETNX",
     words: "key value",
     summary: "Stores a value only if the key does not exist.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.value()?);
@@ -39,6 +42,7 @@ pub const SETEX: Operation = Operation {
     name: "SETEX",
     words: "key seconds value",
     summary: "Stores a value with a TTL in seconds.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| set_for(args, SECOND)),
 };
@@ -48,6 +52,7 @@ pub const PSETEX: Operation = Operation {
     name: "PSETEX",
     words: "key milliseconds value",
     summary: "Stores a value with a TTL in milliseconds.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| set_for(args, MILLISECOND)),
 };
@@ -57,6 +62,7 @@ pub const GETSET: Operation = Operation {
     name: "GETSET",
     words: "key value",
     summary: "Stores a value and returns the old one.",
+    category: Category::String,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.value()?);
@@ -73,6 +79,7 @@ pub const MSET: Operation = Operation {
     name: "MSET",
     words: "key value [key value ...]",
     summary: "Atomically sets multiple keys.",
+    category: Category::String,
     keys: Keys::PAIRS,
     run: Run::Write(|args| {
         let pairs = pairs(args)?;
@@ -90,6 +97,7 @@ pub const MSETNX: Operation = Operation {
     name: "MSETNX",
     words: "key value [key value ...]",
     summary: "Atomically sets multiple keys, only if none exists.",
+    category: Category::String,
     keys: Keys::PAIRS,
     run: Run::Write(|args| {
         let pairs = pairs(args)?;

@@ -2,6 +2,7 @@
 
 use super::{SortedSet, number};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::number::float;
 use crate::data::{Failure, Keys, Operation, Run, Write};
@@ -12,6 +13,7 @@ pub const ZADD: Operation = Operation {
     name: "ZADD",
     words: "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
     summary: "Adds members to a sorted set or updates their scores. Returns the number added, or with CH changed.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(add),
 };
@@ -21,6 +23,7 @@ pub const ZINCRBY: Operation = Operation {
     name: "ZINCRBY",
     words: "key increment member",
     summary: "Increments the score of a sorted set member.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, float(args.bytes()?)?);
@@ -40,6 +43,7 @@ pub const ZREM: Operation = Operation {
     name: "ZREM",
     words: "key member [member ...]",
     summary: "Removes members from a sorted set and returns the number removed.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);

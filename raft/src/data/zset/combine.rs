@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{SortedSet, list, score_of};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR};
 use crate::data::collection::Content;
 use crate::data::context::VisitBudget;
@@ -20,6 +21,7 @@ pub const ZUNION: Operation = Operation {
     name: "ZUNION",
     words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
     summary: "Returns the union of sorted sets, summing scores by default.",
+    category: Category::SortedSet,
     keys: Keys::COUNTED,
     run: Run::Read(|args| read(args, How::Any)),
 };
@@ -29,6 +31,7 @@ pub const ZINTER: Operation = Operation {
     name: "ZINTER",
     words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
     summary: "Returns the intersection of sorted sets, summing scores by default.",
+    category: Category::SortedSet,
     keys: Keys::COUNTED,
     run: Run::Read(|args| read(args, How::All)),
 };
@@ -38,6 +41,7 @@ pub const ZDIFF: Operation = Operation {
     name: "ZDIFF",
     words: "numkeys key [key ...] [WITHSCORES]",
     summary: "Returns the difference between the first sorted set and the others.",
+    category: Category::SortedSet,
     keys: Keys::COUNTED,
     run: Run::Read(|args| read(args, How::First)),
 };
@@ -47,6 +51,7 @@ pub const ZUNIONSTORE: Operation = Operation {
     name: "ZUNIONSTORE",
     words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
     summary: "Stores the result of ZUNION and returns its size.",
+    category: Category::SortedSet,
     keys: Keys::FIRST_AND_COUNTED,
     run: Run::Copy(|args| store(args, How::Any)),
 };
@@ -56,6 +61,7 @@ pub const ZINTERSTORE: Operation = Operation {
     name: "ZINTERSTORE",
     words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
     summary: "Stores the result of ZINTER and returns its size.",
+    category: Category::SortedSet,
     keys: Keys::FIRST_AND_COUNTED,
     run: Run::Copy(|args| store(args, How::All)),
 };
@@ -65,6 +71,7 @@ pub const ZDIFFSTORE: Operation = Operation {
     name: "ZDIFFSTORE",
     words: "destination numkeys key [key ...]",
     summary: "Stores the result of ZDIFF and returns its size.",
+    category: Category::SortedSet,
     keys: Keys::FIRST_AND_COUNTED,
     run: Run::Copy(|args| store(args, How::First)),
 };
@@ -74,6 +81,7 @@ pub const ZINTERCARD: Operation = Operation {
     name: "ZINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
     summary: "Returns the size of the intersection of sorted sets, up to a limit.",
+    category: Category::SortedSet,
     keys: Keys::COUNTED,
     run: Run::Read(|args| {
         let (keys, limit) = (keys(args)?, limit(args)?);

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use super::add::{Only, ZADD, write};
 use super::{Scored, SortedSet};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR};
 use crate::data::key::delete::DEL;
 use crate::data::keyspace::View;
@@ -32,6 +33,7 @@ pub const GEOADD: Operation = Operation {
     name: "GEOADD",
     words: "key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]",
     summary: "Adds or moves members of a geospatial index. Returns the number added, or with CH changed.",
+    category: Category::Geo,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -66,6 +68,7 @@ pub const GEOPOS: Operation = Operation {
     name: "GEOPOS",
     words: "key [member ...]",
     summary: "Returns the longitude and latitude of members.",
+    category: Category::Geo,
     keys: Keys::FIRST,
     run: Run::Read(|args| each(args, |score| Place::of(score).output())),
 };
@@ -75,6 +78,7 @@ pub const GEOHASH: Operation = Operation {
     name: "GEOHASH",
     words: "key [member ...]",
     summary: "Returns the standard geohashes of members.",
+    category: Category::Geo,
     keys: Keys::FIRST,
     run: Run::Read(|args| each(args, |score| Output::Bytes(Place::of(score).geohash().into()))),
 };
@@ -84,6 +88,7 @@ pub const GEODIST: Operation = Operation {
     name: "GEODIST",
     words: "key member1 member2 [M|KM|FT|MI]",
     summary: "Returns the distance between two members, in metres by default.",
+    category: Category::Geo,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, one, other) = (args.key()?, args.value()?, args.value()?);
@@ -105,6 +110,7 @@ pub const GEOSEARCH: Operation = Operation {
     name: "GEOSEARCH",
     words: "key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     summary: "Returns the members within a circle or box around a point or member.",
+    category: Category::Geo,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         if args.left() < 6 {
@@ -120,6 +126,7 @@ pub const GEOSEARCHSTORE: Operation = Operation {
     name: "GEOSEARCHSTORE",
     words: "destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
     summary: "Stores the result of GEOSEARCH, optionally as distances, and returns its size.",
+    category: Category::Geo,
     keys: Keys::TWO,
     // The last bit of a sine differs between machines.
     run: Run::Ahead(|args| {
@@ -182,7 +189,14 @@ const fn radius(
     summary: &'static str,
     parse: fn(&mut Args<'_>) -> Result<Read, Failure>,
 ) -> Operation {
-    Operation { name, words, summary, keys: Keys::FIRST, run: Run::Read(parse) }
+    Operation {
+        name,
+        words,
+        summary,
+        category: Category::Geo,
+        keys: Keys::FIRST,
+        run: Run::Read(parse),
+    }
 }
 
 fn around_point(args: &mut Args<'_>) -> Result<Read, Failure> {

@@ -2,6 +2,7 @@
 
 use super::{SortedSet, number, score_of};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::Args;
 use crate::data::map::Pair;
 use crate::data::{Failure, Keys, Operation, Read, Run, scan};
@@ -11,6 +12,7 @@ pub const ZSCORE: Operation = Operation {
     name: "ZSCORE",
     words: "key member",
     summary: "Returns the score of a sorted set member.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, member) = (args.key()?, args.value()?);
@@ -27,6 +29,7 @@ pub const ZMSCORE: Operation = Operation {
     name: "ZMSCORE",
     words: "key member [member ...]",
     summary: "Returns the scores of multiple sorted set members.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, members) = (args.key()?, args.values()?);
@@ -44,6 +47,7 @@ pub const ZCARD: Operation = Operation {
     name: "ZCARD",
     words: "key",
     summary: "Returns the number of members in a sorted set.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -58,6 +62,7 @@ pub const ZRANK: Operation = Operation {
     name: "ZRANK",
     words: "key member",
     summary: "Returns a member's rank by ascending score.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| rank(args, |_set, rank| rank)),
 };
@@ -67,6 +72,7 @@ pub const ZREVRANK: Operation = Operation {
     name: "ZREVRANK",
     words: "key member",
     summary: "Returns a member's rank by descending score.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| rank(args, |set, rank| set.len() - 1 - rank)),
 };
@@ -76,6 +82,7 @@ pub const ZRANDMEMBER: Operation = Operation {
     name: "ZRANDMEMBER",
     words: "key [count [WITHSCORES]]",
     summary: "Returns random members of a sorted set. A negative count allows duplicates.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::random(args, "WITHSCORES", SortedSet::names, score)),
 };
@@ -85,6 +92,7 @@ pub const ZSCAN: Operation = Operation {
     name: "ZSCAN",
     words: scan::WORDS,
     summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| scan::scan(args, SortedSet::names, |pair| Some(score(pair)))),
 };

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::{SortedSet, list};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, SYNTAX_ERROR, wait_timeout};
 use crate::data::keyspace::Edit;
 use crate::data::{Failure, Keys, Operation, Run, Write};
@@ -14,6 +15,7 @@ pub const ZPOPMIN: Operation = Operation {
     name: "ZPOPMIN",
     words: "key [count]",
     summary: "Removes and returns the lowest-scoring members of a sorted set, with their scores.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Min)),
 };
@@ -23,6 +25,7 @@ pub const ZPOPMAX: Operation = Operation {
     name: "ZPOPMAX",
     words: "key [count]",
     summary: "Removes and returns the highest-scoring members of a sorted set, with their scores.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Max)),
 };
@@ -32,6 +35,7 @@ pub const ZMPOP: Operation = Operation {
     name: "ZMPOP",
     words: "numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
+    category: Category::SortedSet,
     keys: Keys::COUNTED,
     run: Run::Write(pop_several),
 };
@@ -41,6 +45,7 @@ pub const BZPOPMIN: Operation = Operation {
     name: "BZPOPMIN",
     words: "key [key ...] timeout",
     summary: "Like BZPOPMAX, for the lowest score.",
+    category: Category::SortedSet,
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Min)),
 };
@@ -50,6 +55,7 @@ pub const BZPOPMAX: Operation = Operation {
     name: "BZPOPMAX",
     words: "key [key ...] timeout",
     summary: "Pops the highest-scoring member of the first non-empty sorted set, and returns the key, member and score. Blocks like BLPOP.",
+    category: Category::SortedSet,
     keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Max)),
 };
@@ -59,6 +65,7 @@ pub const BZMPOP: Operation = Operation {
     name: "BZMPOP",
     words: "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Blocking variant of ZMPOP.",
+    category: Category::SortedSet,
     keys: Keys::COUNTED_BY_SECOND,
     run: Run::Write(|args| {
         let timeout = args.bytes()?;

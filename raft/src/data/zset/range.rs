@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::bound::{self, Bound, Name};
 use super::{SortedSet, list};
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
 use crate::data::collection::Content;
 use crate::data::{Failure, Keys, Operation, Read, Run, Write};
@@ -15,6 +16,7 @@ pub const ZRANGE: Operation = Operation {
     name: "ZRANGE",
     words: "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
     summary: "Returns sorted set members in a rank, score or lexicographical range.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Any)),
 };
@@ -24,6 +26,7 @@ pub const ZRANGESTORE: Operation = Operation {
     name: "ZRANGESTORE",
     words: "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
     summary: "Stores the result of ZRANGE and returns its size.",
+    category: Category::SortedSet,
     keys: Keys::TWO,
     run: Run::Copy(|args| {
         let (destination, source) = (args.key()?, args.key()?);
@@ -52,6 +55,7 @@ pub const ZREVRANGE: Operation = Operation {
     name: "ZREVRANGE",
     words: "key start stop [WITHSCORES]",
     summary: "Returns sorted set members in a rank range, in reverse order.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Ranks)),
 };
@@ -61,6 +65,7 @@ pub const ZRANGEBYSCORE: Operation = Operation {
     name: "ZRANGEBYSCORE",
     words: "key min max [WITHSCORES] [LIMIT offset count]",
     summary: "Returns sorted set members in a score range; ( excludes a score.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Scores { reversed: false })),
 };
@@ -70,6 +75,7 @@ pub const ZREVRANGEBYSCORE: Operation = Operation {
     name: "ZREVRANGEBYSCORE",
     words: "key max min [WITHSCORES] [LIMIT offset count]",
     summary: "Like ZRANGEBYSCORE, in reverse order.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Scores { reversed: true })),
 };
@@ -79,6 +85,7 @@ pub const ZRANGEBYLEX: Operation = Operation {
     name: "ZRANGEBYLEX",
     words: "key min max [LIMIT offset count]",
     summary: "Returns equal-score members in a lexicographical range. - and + are unbounded, [a is inclusive and (a exclusive.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Names { reversed: false })),
 };
@@ -88,6 +95,7 @@ pub const ZREVRANGEBYLEX: Operation = Operation {
     name: "ZREVRANGEBYLEX",
     words: "key max min [LIMIT offset count]",
     summary: "Like ZRANGEBYLEX, in reverse order.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Names { reversed: true })),
 };
@@ -97,6 +105,7 @@ pub const ZCOUNT: Operation = Operation {
     name: "ZCOUNT",
     words: "key min max",
     summary: "Counts the sorted set members in a score range.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| count(args, Form::Scores { reversed: false })),
 };
@@ -106,6 +115,7 @@ pub const ZLEXCOUNT: Operation = Operation {
     name: "ZLEXCOUNT",
     words: "key min max",
     summary: "Counts the members in a lexicographical range.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Read(|args| count(args, Form::Names { reversed: false })),
 };
@@ -115,6 +125,7 @@ pub const ZREMRANGEBYRANK: Operation = Operation {
     name: "ZREMRANGEBYRANK",
     words: "key start stop",
     summary: "Removes the members in a rank range and returns the number removed.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Any)),
 };
@@ -124,6 +135,7 @@ pub const ZREMRANGEBYSCORE: Operation = Operation {
     name: "ZREMRANGEBYSCORE",
     words: "key min max",
     summary: "Removes the members in a score range and returns the number removed.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Scores { reversed: false })),
 };
@@ -133,6 +145,7 @@ pub const ZREMRANGEBYLEX: Operation = Operation {
     name: "ZREMRANGEBYLEX",
     words: "key min max",
     summary: "Removes the members in a lexicographical range and returns the number removed.",
+    category: Category::SortedSet,
     keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Names { reversed: false })),
 };

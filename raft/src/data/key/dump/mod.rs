@@ -16,6 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crc::{CRC_64_REDIS, Crc};
 
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::args::{MILLISECOND, Moment, SYNTAX_ERROR};
 use crate::data::bloom::Bloom;
 use crate::data::collection::{Collection, Content};
@@ -58,6 +59,7 @@ pub const DUMP: Operation = Operation {
     name: "DUMP",
     words: "key",
     summary: "Serialises a key's value for RESTORE, here or in Redis.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
@@ -77,6 +79,7 @@ pub const RESTORE: Operation = Operation {
     name: "RESTORE",
     words: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     summary: "Creates a key from DUMP output, from here or from Redis.",
+    category: Category::Keyspace,
     keys: Keys::FIRST,
     run: Run::Copy(|args| {
         let key = args.key()?;

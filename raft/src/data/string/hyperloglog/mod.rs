@@ -3,6 +3,7 @@
 use self::sketch::Sketch;
 use super::replace;
 use crate::command::call::Output;
+use crate::data::access::Category;
 use crate::data::keyspace::View;
 use crate::data::{Failure, Keys, Operation, Run, limit};
 use crate::types::Key;
@@ -17,6 +18,7 @@ pub const PFADD: Operation = Operation {
     name: "PFADD",
     words: "key [element ...]",
     summary: "Adds elements to a HyperLogLog and returns whether it changed.",
+    category: Category::HyperLogLog,
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let key = args.key()?;
@@ -41,6 +43,7 @@ pub const PFCOUNT: Operation = Operation {
     name: "PFCOUNT",
     words: "key [key ...]",
     summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
+    category: Category::HyperLogLog,
     keys: Keys::ALL,
     run: Run::Read(|args| {
         let keys = args.keys()?;
@@ -53,6 +56,7 @@ pub const PFMERGE: Operation = Operation {
     name: "PFMERGE",
     words: "destkey [sourcekey ...]",
     summary: "Merges HyperLogLogs into the first one.",
+    category: Category::HyperLogLog,
     keys: Keys::ALL,
     run: Run::Write(|args| {
         let keys = args.keys()?;
