@@ -22,7 +22,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use steadfast_raft::clock::{Clock, SystemClock};
+use steadfast_raft::sys::clock::{Clock, SystemClock};
 use time::{Duration, OffsetDateTime};
 
 /// The long help text.

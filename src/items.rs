@@ -2,8 +2,8 @@
 
 use steadfast_cli::api::bulk::Line;
 use steadfast_cli::api::command::Word;
+use steadfast_codec::types::LogTime;
 use steadfast_raft::node::api::{Collection, ItemPage, Kind};
-use steadfast_raft::types::LogTime;
 
 /// Makes the lines of one collection: a first one, then continuation lines.
 #[derive(Debug)]

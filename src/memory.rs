@@ -10,9 +10,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use steadfast_raft::node::Settings;
-use steadfast_raft::node::channels::ChannelBudget;
+use steadfast_raft::service::pubsub::ChannelBudget;
 use tokio::sync::Semaphore;
 
 /// The program, the history for watches, and the buffers of snapshots.

@@ -12,13 +12,14 @@ use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
 use sd_notify::NotifyState;
-use steadfast_raft::clock::SystemClock;
-use steadfast_raft::disk::RealDisk;
 use steadfast_raft::mutant::{self, Mutant};
-use steadfast_raft::net::{Address, TcpNet};
-use steadfast_raft::node::{Node, NodeConfig, Seams};
-use steadfast_raft::runtime::{Threads, spawn, with_seed};
+use steadfast_raft::node::{NodeConfig, Seams};
+use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::SledSnapshots;
+use steadfast_raft::sys::clock::SystemClock;
+use steadfast_raft::sys::disk::RealDisk;
+use steadfast_raft::sys::net::{Address, TcpNet};
+use steadfast_raft::sys::runtime::{Threads, spawn, with_seed};
 use steadfast_raft::transport::exchange::Ports;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};

@@ -13,11 +13,11 @@ use steadfast_cli::command::CommandError;
 use steadfast_cli::command::export::Export;
 use steadfast_cli::output::Output;
 use steadfast_cli::output::stopped::{Missing, Shard, Stopped};
-use steadfast_raft::clock::{Clock, SystemClock};
+use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_raft::node::StartError;
-use steadfast_raft::node::stopped::{StoppedNode, furthest};
-use steadfast_raft::state::{State, Stored};
-use steadfast_raft::types::{LogTime, ShardId};
+use steadfast_raft::node::directory::stopped::{StoppedNode, furthest};
+use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_state::machine::{State, Stored};
 
 use crate::items;
 

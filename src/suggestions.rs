@@ -3,9 +3,8 @@
 //! clap suggests by spelling, which misleads here: it offers `start` for `status`.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-
 use steadfast_cli::command::tool;
-use steadfast_raft::data::{Keys, OPERATIONS, Operation};
+use steadfast_state::commands::{Keys, OPERATIONS, Operation};
 
 use crate::command_line;
 

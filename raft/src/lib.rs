@@ -1,40 +1,33 @@
 //! The replicated core of steadfast.
 //!
 //! ```text
-//!   node       router, identity, bootstrap: all that a process does
-//!   shard      one Raft group: propose, read, status        (openraft)
-//!   script     Lua, for leaders                              (mlua)
+//!   service    `Node`: the front that protocols call
+//!   cluster    placement, status, membership, bootstrap
+//!   routing    a request's way to its shard's leader
+//!   node       one process: data directory, open replicas
+//!   replica    one member of one Raft group                 (openraft)
 //!   transport  framed connections between nodes
 //!   snapshot   one fresh database per snapshot              (sled)
 //!   wal        one log for all shards, one fsync per batch
-//!   state      apply(entry) -> replies, changed keys        (pure)
-//!   data       operations on keys and values                (pure)
-//!   command    log entries, and their bytes
-//!   codec      the encoding of log, wire and snapshots
-//!   clock disk net                                          (seams)
-//!   types limits                                            (ids, keys, bounds)
+//!   sys        clock, disk, network, threads: real and simulated
 //!   mutant     deliberate faults, in special builds
 //! ```
 //!
 //! Each layer uses only those below it. A test enforces that.
 
-pub mod clock;
-pub mod codec;
-pub mod command;
-pub mod data;
-pub mod disk;
-pub mod limits;
+pub mod cluster;
 pub mod mutant;
-pub mod net;
 pub mod node;
-pub mod runtime;
-pub mod script;
-pub mod shard;
+pub mod replica;
+pub(crate) mod routing;
+pub mod service;
 pub mod snapshot;
-pub mod state;
+pub mod sys;
 pub mod transport;
-pub mod types;
 pub mod wal;
+
+#[cfg(test)]
+mod tests;
 
 /// Returns the rounds of a randomized test: `few`, scaled by how far `STEADFAST_TEST_ROUNDS` is above its default of 3.
 #[cfg(test)]

@@ -4,9 +4,9 @@
 
 use std::fs;
 
-use steadfast_raft::limits::CHUNK_BYTES;
+use steadfast_codec::limits::CHUNK_BYTES;
+use steadfast_codec::types::{GroupId, LogPosition, ShardId};
 use steadfast_raft::snapshot::{SledSnapshots, Snapshots, Tally, verify};
-use steadfast_raft::types::{GroupId, LogPosition, ShardId};
 
 /// What a snapshot of 192 MiB may add to the process.
 const MEMORY_BYTES_MAX: u64 = 112 << 20;

@@ -15,8 +15,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use steadfast_raft::clock::{Clock, SystemClock};
-use steadfast_raft::data::access::Denied;
+use steadfast_raft::sys::clock::{Clock, SystemClock};
+use steadfast_state::permissions::Denied;
 
 /// Maximum lines that wait to be written.
 const QUEUED_LINES_MAX: usize = 4_096;

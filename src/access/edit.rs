@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_raft::command::access::{Grant, User, UserToken, Users};
-use steadfast_raft::data::access::{Category, Need, Permission};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
+use steadfast_raft::service::Node;
+use steadfast_state::entry::access::{Grant, User, UserToken, Users};
+use steadfast_state::permissions::{Category, Need, Permission};
 use tokio::time::Instant;
 
 use super::{DEFAULT_USER, Gate, secret};

@@ -8,7 +8,7 @@
 //!   audit      the log of changes and denials
 //! ```
 //!
-//! Authorization is in [`steadfast_raft::data::access`].
+//! Authorization is in [`steadfast_state::permissions`].
 //!
 //! Failed logins are throttled: after ten from one source, it gets one attempt per second.
 //!
@@ -20,10 +20,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_raft::command::access::{SecretHash, User, UserToken, Users};
-use steadfast_raft::node::Node;
-use steadfast_raft::node::access::Caller;
 use steadfast_raft::node::api::Refusal;
+use steadfast_raft::service::Node;
+use steadfast_raft::service::access::Caller;
+use steadfast_state::entry::access::{SecretHash, User, UserToken, Users};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 

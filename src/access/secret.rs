@@ -7,7 +7,7 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
-use steadfast_raft::command::access::SecretHash;
+use steadfast_state::entry::access::SecretHash;
 use tokio::sync::Semaphore;
 
 /// Argon2id cost parameters. Stored hashes depend on both, so changing them changes the format.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use steadfast_raft::command::access::Grant;
-use steadfast_raft::data::access::Need;
 use steadfast_raft::transport::token::Token;
+use steadfast_state::entry::access::Grant;
+use steadfast_state::permissions::Need;
 use tokio::time::{Instant, advance};
 
 use super::edit::{Edit, EditError, UserEdit};

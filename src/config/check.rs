@@ -5,9 +5,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use steadfast_raft::limits;
-use steadfast_raft::net::Address;
+use steadfast_codec::limits;
 use steadfast_raft::node::Settings;
+use steadfast_raft::sys::net::Address;
 use steadfast_raft::transport::token::Token;
 
 use super::{

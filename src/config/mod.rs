@@ -20,8 +20,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
-use steadfast_raft::net::Address;
 use steadfast_raft::node::Settings;
+use steadfast_raft::sys::net::Address;
 use steadfast_raft::transport::token::Token;
 
 mod check;
@@ -238,10 +238,12 @@ impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for NumberOrText<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use clap::Parser;
     use std::time::Duration;
-    use steadfast_raft::limits;
+
+    use clap::Parser;
+    use steadfast_codec::limits;
+
+    use super::*;
 
     #[derive(Debug, clap::Parser)]
     struct Start {
@@ -573,7 +575,7 @@ mod tests {
     #[test]
     fn both_ends_agree_on_values_timeouts_and_slots() {
         use steadfast_cli::api;
-        use steadfast_raft::types::{Key, Slot};
+        use steadfast_codec::types::{Key, Slot};
         assert_eq!(limits::VALUE_BYTES_MAX, api::VALUE_BYTES_MAX);
         assert_eq!(limits::KEY_BYTES_MAX, api::KEY_BYTES_MAX);
         assert_eq!(limits::READ_TIMEOUT_DEFAULT, api::READ_TIMEOUT_DEFAULT);

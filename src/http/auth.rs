@@ -10,9 +10,9 @@ use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use steadfast_cli::api::problem::{Problem, Retry};
-use steadfast_raft::data::access::{Category, Need, Permission};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_raft::service::Node;
+use steadfast_state::permissions::{Category, Need, Permission};
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
@@ -204,7 +204,7 @@ pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 mod tests {
     use http_body_util::BodyExt;
     use serde_json::Value;
-    use steadfast_raft::node::channels::notifications::NotifyFlags;
+    use steadfast_raft::service::pubsub::notifications::NotifyFlags;
 
     use super::*;
     use crate::access::edit::{Edit, UserEdit};

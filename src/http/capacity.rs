@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use axum::body::HttpBody;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

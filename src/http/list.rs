@@ -22,12 +22,12 @@ use steadfast_cli::api::list::{ListAnswer, ListItem, ListedShard};
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::ClusterId;
 use steadfast_raft::node::api::{
     Consistency, Content, Kind, Listed, Page, RequestError, Route, Scan, Status,
 };
-use steadfast_raft::types::ClusterId;
+use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::capacity::Capacity;
@@ -256,8 +256,8 @@ impl Cursor {
 mod tests {
     use steadfast_cli::api::key::to_key64;
     use steadfast_cli::api::problem::{Outcome, Retry};
+    use steadfast_codec::types::{Epoch, Revision, ShardId, TtlMs, Value};
     use steadfast_raft::node::api::UnknownOutcome;
-    use steadfast_raft::types::{Epoch, Revision, ShardId, TtlMs, Value};
 
     use super::*;
 

@@ -21,8 +21,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_raft::node::Node;
-use steadfast_raft::runtime::{Task, spawn};
+use steadfast_raft::service::Node;
+use steadfast_raft::sys::runtime::{Task, spawn};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -20,13 +20,13 @@ use steadfast_cli::api::many::{
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{DeleteResult, GetResult, IncrResult, OpResult, PutResult};
 use steadfast_cli::api::problem::{Outcome, Problem, Retry, code};
-use steadfast_raft::command::Command;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Slot, TtlMs};
 use steadfast_raft::node::api::{
     Consistency, Facts, Held, ReadAnswer, RequestError, Route, WriteAnswer, WriteResult,
 };
-use steadfast_raft::types::{Key, Slot, TtlMs};
+use steadfast_raft::service::Node;
+use steadfast_state::entry::Command;
 use tokio::time::Instant;
 
 use super::capacity::Share;
@@ -359,9 +359,10 @@ fn failed_item(status: u16, code: &str, detail: &str, retry: Retry) -> Item {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderValue;
+
     use super::*;
     use crate::http::capacity::Capacity;
-    use axum::http::HeaderValue;
 
     #[track_caller]
     fn refused_with<T: std::fmt::Debug>(result: Result<T, Box<Problem>>, status: u16, code: &str) {

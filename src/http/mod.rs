@@ -33,9 +33,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use steadfast_cli::api::header;
-use steadfast_raft::data::access::Need;
-use steadfast_raft::node::Node;
 use steadfast_raft::node::api::Stages;
+use steadfast_raft::service::Node;
+use steadfast_state::permissions::Need;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -239,8 +239,9 @@ fn text(text: &'static str) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use axum::http::StatusCode;
+
+    use super::*;
 
     #[test]
     fn timing_is_in_milliseconds_with_three_decimals() {

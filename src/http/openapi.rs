@@ -18,7 +18,7 @@ use steadfast_cli::api::list::PAGE_MAX;
 use steadfast_cli::api::membership::REASON_BYTES_MAX;
 use steadfast_cli::api::problem::{CONTENT_TYPE, Problem};
 use steadfast_cli::api::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 
 use super::events::EVENT_STREAM;
 use super::metrics::Format;

@@ -9,9 +9,9 @@ use steadfast_cli::api::ops::{
     DeleteOp, GetOp, GetResult, IncrOp, Must, Op, PutOp, text_or_base64,
 };
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::Condition;
-use steadfast_raft::command::increment::Increment;
-use steadfast_raft::types::{Key, Revision, TtlMs, Value};
+use steadfast_codec::types::{Key, Revision, TtlMs, Value};
+use steadfast_state::entry::Condition;
+use steadfast_state::entry::increment::Increment;
 
 use super::kv;
 use super::problem::refused;
@@ -183,8 +183,9 @@ pub(super) fn found(value: &[u8], revision: Revision, expires_in_ms: Option<u64>
 
 #[cfg(test)]
 mod tests {
+    use steadfast_state::entry::increment::TtlPolicy;
+
     use super::*;
-    use steadfast_raft::command::increment::TtlPolicy;
 
     fn read(json: &str) -> Result<ParsedOp, Box<Problem>> {
         typed(serde_json::from_str(json).expect("the shape is right"), "then[3]")

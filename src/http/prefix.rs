@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_cli::api::problem::{Problem, Retry, code};
-use steadfast_raft::limits;
-use steadfast_raft::node::call::{PrefixDeleted, PrefixError};
+use steadfast_codec::limits;
+use steadfast_raft::service::call::{PrefixDeleted, PrefixError};
 use tokio::time::Instant;
 
 use super::connection::Caller;

@@ -7,7 +7,7 @@ use axum::http::Uri;
 use steadfast_cli::api::duration;
 use steadfast_cli::api::key::percent_decode;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 
 use super::problem::refused;
 

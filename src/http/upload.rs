@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::capacity::Capacity;

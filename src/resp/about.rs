@@ -1,15 +1,15 @@
 //! `COMMAND` and `CONFIG`: a node's commands and settings, in Redis's format.
 
 use bytes::Bytes;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::command::eviction::Policy;
-use steadfast_raft::data::args::{
+use steadfast_codec::limits;
+use steadfast_raft::service::pubsub::notifications::NotifyFlags;
+use steadfast_state::commands::args::{
     Arity, ECHOED_BYTES_MAX, echoed, integer, unknown_subcommand, wrong_number_for,
 };
-use steadfast_raft::data::pattern::matches;
-use steadfast_raft::data::{Failure, Keys, OPERATIONS, Operation};
-use steadfast_raft::limits;
-use steadfast_raft::node::channels::notifications::NotifyFlags;
+use steadfast_state::commands::pattern::matches;
+use steadfast_state::commands::{Failure, Keys, OPERATIONS, Operation};
+use steadfast_state::entry::call::Output;
+use steadfast_state::entry::eviction::Policy;
 use tokio::time::Instant;
 
 use super::connection_commands::{CONNECTION_COMMANDS, ConnectionCommand};

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use steadfast_raft::command::access::{Grant, User, Users};
-use steadfast_raft::command::call::Output;
-use steadfast_raft::data::Failure;
-use steadfast_raft::data::access::Need;
-use steadfast_raft::data::args::{NOT_AN_INTEGER, echoed, integer};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
+use steadfast_state::commands::Failure;
+use steadfast_state::commands::args::{NOT_AN_INTEGER, echoed, integer};
+use steadfast_state::entry::access::{Grant, User, Users};
+use steadfast_state::entry::call::Output;
+use steadfast_state::permissions::Need;
 use tokio::time::Instant;
 
 use super::permissions;

@@ -4,13 +4,13 @@
 //! between its writes. Calls in the log share one reply budget, so unless all replies are known to be short, the batch
 //! runs as a transaction: if it exceeds a limit, nothing is applied, and it can be sent again in smaller pieces.
 
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::{Operation, limit};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
-use steadfast_raft::node::call::Transacted;
-use steadfast_raft::types::{ShardId, Slot};
+use steadfast_raft::service::Node;
+use steadfast_raft::service::call::Transacted;
+use steadfast_state::commands::{Operation, limit};
+use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
 
 use super::clients::Client;

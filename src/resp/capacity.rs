@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::clients::{Client, Clients, Disconnected};

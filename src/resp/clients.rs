@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::data::Failure;
-use steadfast_raft::data::args::{NOT_AN_INTEGER, integer, wrong_number_for};
+use steadfast_state::commands::Failure;
+use steadfast_state::commands::args::{NOT_AN_INTEGER, integer, wrong_number_for};
+use steadfast_state::entry::call::Output;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

@@ -4,11 +4,11 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::data::Failure;
-use steadfast_raft::node::Node;
+use steadfast_codec::types::{NodeId, Slot};
 use steadfast_raft::node::api::{Routing, ShardRoute};
-use steadfast_raft::types::{NodeId, Slot};
+use steadfast_raft::service::Node;
+use steadfast_state::commands::Failure;
+use steadfast_state::entry::call::Output;
 
 use super::port::Port;
 use super::reply::{map, text};

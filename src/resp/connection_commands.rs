@@ -1,7 +1,7 @@
 //! The commands that a connection handles itself, as listed by `COMMAND` and the manual.
 
-use steadfast_raft::data::Keys;
-use steadfast_raft::data::access::{Category, Need, Permission};
+use steadfast_state::commands::Keys;
+use steadfast_state::permissions::{Category, Need, Permission};
 
 /// Such a command.
 #[derive(Debug)]

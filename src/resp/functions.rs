@@ -1,12 +1,12 @@
 //! `FUNCTION`: the libraries of the whole cluster.
 
 use bytes::Bytes;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::command::library::{Function, Libraries};
-use steadfast_raft::data::Failure;
-use steadfast_raft::data::args::echoed;
-use steadfast_raft::data::pattern::matches;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
+use steadfast_state::commands::Failure;
+use steadfast_state::commands::args::echoed;
+use steadfast_state::commands::pattern::matches;
+use steadfast_state::entry::call::Output;
+use steadfast_state::entry::library::{Function, Libraries};
 use tokio::time::Instant;
 
 use super::port::Port;

@@ -5,9 +5,9 @@ use std::fmt::Write;
 use bytes::Bytes;
 use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
-use steadfast_raft::command::call::Output;
-use steadfast_raft::node::channels::Interest;
-use steadfast_raft::types::Epoch;
+use steadfast_codec::types::Epoch;
+use steadfast_raft::service::pubsub::Interest;
+use steadfast_state::entry::call::Output;
 
 use super::about::REDIS_VERSION;
 use super::port::Port;

@@ -1,9 +1,9 @@
 //! Commands over the whole keyspace, run on each shard.
 
 use bytes::Bytes;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
+use steadfast_state::entry::call::Output;
 use tokio::time::Instant;
 
 use super::port::Port;

@@ -5,7 +5,7 @@
 //!     parser       bytes -> arguments
 //!     session      connection state, and the commands handled there: HELLO, CLIENT
 //!     transaction  WATCH, MULTI, EXEC
-//!     pipeline     operations of `steadfast_raft::data` -> replies, in order
+//!     pipeline     operations of `steadfast_state::commands` -> replies, in order
 //!       batch      one shard's commands in one request
 //!       split      commands about several slots: MGET and similar
 //!     pop          blocking pops: BLPOP and similar
@@ -30,21 +30,20 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_raft::node::Node;
-use steadfast_raft::runtime::{Task, spawn};
+use steadfast_raft::service::Node;
+use steadfast_raft::sys::runtime::{Task, spawn};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::access::Gate;
+use crate::memory::Memory;
+use crate::tls::{self, Stream, Tls};
 pub(crate) use acl::command_rule;
 use clients::Client;
 pub(crate) use cluster::Cluster;
 use port::Port;
-
-use crate::access::Gate;
-use crate::memory::Memory;
-use crate::tls::{self, Stream, Tls};
 
 mod about;
 mod acl;

@@ -11,8 +11,8 @@
 use std::mem::size_of;
 
 use bytes::{Buf, Bytes, BytesMut};
-use steadfast_raft::data::args::integer;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
+use steadfast_state::commands::args::integer;
 
 /// Longest line: a length header or an inline command.
 const LINE_BYTES_MAX: usize = 64 << 10;

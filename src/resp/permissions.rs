@@ -1,10 +1,10 @@
 //! The permission that each command requires, from the declarations of operations and connection commands.
 
 use bytes::Bytes;
-use steadfast_raft::command::access::Rights;
-use steadfast_raft::data::access::{Denied, Need, Permission};
-use steadfast_raft::data::pattern::literal_prefix;
-use steadfast_raft::data::{Keys, OPERATIONS, Operation};
+use steadfast_state::commands::pattern::literal_prefix;
+use steadfast_state::commands::{Keys, OPERATIONS, Operation};
+use steadfast_state::entry::access::Rights;
+use steadfast_state::permissions::{Denied, Need, Permission};
 
 use super::connection_commands::{CONNECTION_COMMANDS, ConnectionCommand};
 

@@ -13,9 +13,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use futures_util::future::join_all;
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
+use steadfast_state::entry::call::{Call, Output};
 
 use super::batch::{Batch, Outcome, Pending, Sender, WriteBounds, depends_on_commands};
 use super::capacity::{CLIENT_REPLIES_BYTES_MAX, Held, SMALL_BYTES};

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::Operation;
-use steadfast_raft::data::wait::{Awaited, Wait};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
-use steadfast_raft::types::Slot;
+use steadfast_raft::service::Node;
+use steadfast_state::commands::Operation;
+use steadfast_state::commands::wait::{Awaited, Wait};
+use steadfast_state::entry::call::{Call, Output};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
 

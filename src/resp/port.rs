@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::Operation;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{RequestError, Route};
-use steadfast_raft::types::Slot;
+use steadfast_raft::service::Node;
+use steadfast_state::commands::Operation;
+use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
 
 use super::capacity::Capacity;

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use steadfast_raft::command::call::Output;
 use steadfast_raft::node::api::{Refusal, RequestError};
+use steadfast_state::entry::call::Output;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// Values of at least this size are sent without copying, which would be slower and double the memory.

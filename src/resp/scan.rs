@@ -1,15 +1,15 @@
 //! Commands that iterate over keys: `SCAN`, `KEYS`, and those about the keys of a slot.
 
 use bytes::Bytes;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::data::Failure;
-use steadfast_raft::data::args::{self, NOT_AN_INTEGER, integer};
-use steadfast_raft::data::pattern::{literal_prefix, matches};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{Listed, RequestError};
-use steadfast_raft::node::cursors::ScanError;
-use steadfast_raft::types::Slot;
+use steadfast_raft::service::Node;
+use steadfast_raft::service::cursors::ScanError;
+use steadfast_state::commands::Failure;
+use steadfast_state::commands::args::{self, NOT_AN_INTEGER, integer};
+use steadfast_state::commands::pattern::{literal_prefix, matches};
+use steadfast_state::entry::call::Output;
 
 use super::about::SYNTAX_ERROR;
 use super::reply::{count, failure, text};

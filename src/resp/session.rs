@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::args::{NOT_AN_INTEGER, database, integer, wrong_number_for};
-use steadfast_raft::data::wait::Wait;
-use steadfast_raft::data::{Failure, Keys, Operation};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::Consistency;
+use steadfast_state::commands::args::{NOT_AN_INTEGER, database, integer, wrong_number_for};
+use steadfast_state::commands::wait::Wait;
+use steadfast_state::commands::{Failure, Keys, Operation};
+use steadfast_state::entry::call::{Call, Output};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 

@@ -1,10 +1,10 @@
 //! Commands whose keys may be in several slots, such as `MGET`: one atomic part per slot, and their replies merged.
 
 use bytes::Bytes;
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::{Failure, Operation};
-use steadfast_raft::limits;
-use steadfast_raft::types::Slot;
+use steadfast_codec::limits;
+use steadfast_codec::types::Slot;
+use steadfast_state::commands::{Failure, Operation};
+use steadfast_state::entry::call::{Call, Output};
 
 use super::port::Port;
 

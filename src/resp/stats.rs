@@ -5,9 +5,9 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::args::integer;
-use steadfast_raft::data::{Failure, OPERATIONS, Operation};
+use steadfast_state::commands::args::integer;
+use steadfast_state::commands::{Failure, OPERATIONS, Operation};
+use steadfast_state::entry::call::{Call, Output};
 
 use super::about::SYNTAX_ERROR;
 use super::clients::Client;

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::data::Failure;
-use steadfast_raft::node::Node;
-use steadfast_raft::node::channels::{Delivery, Interest, Message, Subscriber};
+use steadfast_raft::service::Node;
+use steadfast_raft::service::pubsub::{Delivery, Interest, Message, Subscriber};
+use steadfast_state::commands::Failure;
+use steadfast_state::entry::call::Output;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 

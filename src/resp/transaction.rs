@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::args::Arity;
-use steadfast_raft::data::{Failure, Keys, Operation};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
-use steadfast_raft::node::call::{CROSSSLOT, Transacted, Watched};
-use steadfast_raft::types::{Key, Slot};
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Slot};
+use steadfast_raft::service::Node;
+use steadfast_raft::service::call::{CROSSSLOT, Transacted, Watched};
+use steadfast_state::commands::args::Arity;
+use steadfast_state::commands::{Failure, Keys, Operation};
+use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
 
 use super::about;

@@ -20,7 +20,7 @@
 //!    not crowd out other clients' reads.
 //! 4. Clients with many keys join and leave in steps, one at a time, so the thread's other tasks wait for one step only.
 //!
-//! [`Node::wait_for_many`]: steadfast_raft::node::Node::wait_for_many
+//! [`Node::wait_for_many`]: steadfast_raft::service::Node::wait_for_many
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,14 +29,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::data::Failure;
-use steadfast_raft::data::wait::{Awaited, Wait};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
+use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{Consistency, RequestError};
-use steadfast_raft::node::call::Waiting;
-use steadfast_raft::runtime::{Task, spawn};
-use steadfast_raft::types::Key;
+use steadfast_raft::service::call::Waiting;
+use steadfast_raft::sys::runtime::{Task, spawn};
+use steadfast_state::commands::Failure;
+use steadfast_state::commands::wait::{Awaited, Wait};
+use steadfast_state::entry::call::Output;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};

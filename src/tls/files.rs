@@ -15,7 +15,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 use steadfast_cli::client::tls::provider;
-use steadfast_raft::clock::{Clock, SystemClock};
+use steadfast_raft::sys::clock::{Clock, SystemClock};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 

@@ -19,7 +19,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
-use steadfast_raft::net::{self, Address, Listener, Net, Nonce, TcpNet};
+use steadfast_raft::sys::net::{self, Address, Listener, Net, Nonce, TcpNet};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use steadfast_raft::net::{Address, Net};
+use steadfast_raft::sys::net::{Address, Net};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -72,7 +72,7 @@ async fn nodes_trust_only_nodes_of_their_ca() {
     assert_eq!(greet(&node, &node).await.expect("two nodes"), *b"hello");
     let foreign = net(of(other.path()));
     greet(&foreign, &node).await.expect_err("a node of another CA");
-    greet(&steadfast_raft::net::TcpNet, &node).await.expect_err("a node without TLS");
+    greet(&steadfast_raft::sys::net::TcpNet, &node).await.expect_err("a node without TLS");
     // A client's certificate does for clients alone.
     let (client, ca) = (own.path().join("client-app.pem"), own.path().join("ca.pem"));
     let why = refusal(settings(&client, &ca));
@@ -84,7 +84,7 @@ async fn nodes_with_and_without_tls_meet_while_it_is_optional() {
     let own = made();
     let both = TlsSettings { optional: true, ..of(own.path()) };
     let both = TlsNet(Tls::load(both).expect("good files"));
-    let plain = steadfast_raft::net::TcpNet;
+    let plain = steadfast_raft::sys::net::TcpNet;
     let strict = TlsNet(Tls::load(of(own.path())).expect("good files"));
     let nets: [&dyn Net; 3] = [&plain, &both, &strict];
     for (from, to) in [(0, 1), (1, 0), (1, 1), (1, 2), (2, 1)] {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
-use steadfast_raft::limits::START_RESERVE_INTERVAL;
+use steadfast_codec::limits::START_RESERVE_INTERVAL;
 
 use super::eventually;
 use super::harness::{Cluster, SMALL, turn};

@@ -4,24 +4,23 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::command::Command;
-use crate::command::call::Output;
-use crate::command::increment::Uncounted;
-use crate::command::namespace::Violation;
-use crate::command::transaction::{Aborted, Transacted};
-use crate::limits;
-use crate::net::Address;
-use crate::state::meta::NodePhase;
-use crate::transport::exchange::ReplicaFacts;
-use crate::types::{
+use steadfast_codec::limits;
+use steadfast_codec::types::{
     ClusterId, Epoch, LogPosition, LogTime, NodeId, Release, Revision, Role, ShardId, Slot, Term,
     TtlMs, Value,
 };
+use steadfast_state::entry::Command;
+use steadfast_state::entry::call::Output;
+use steadfast_state::entry::increment::Uncounted;
+use steadfast_state::entry::namespace::Violation;
+use steadfast_state::entry::transaction::{Aborted, Transacted};
+pub use steadfast_state::keyspace::collection::{Collection, Content, Held, Kind};
+use steadfast_state::machine::meta::NodePhase;
 
-pub use crate::data::collection::{Collection, Content, Held, Kind};
-pub use crate::shard::lookup::Query;
-pub use crate::shard::scan::{ItemPage, Listed, Scan, ScanPage};
+pub use crate::replica::lookup::Query;
+pub use crate::replica::read::scan::{ItemPage, Listed, Scan, ScanPage};
+use crate::sys::net::Address;
+use crate::transport::exchange::ReplicaFacts;
 pub use crate::transport::peer::Unreachable;
 
 /// What a read asks for.
@@ -89,7 +88,7 @@ pub enum Operation {
 
 impl Operation {
     /// Whether it changes nothing, and so may be sent again whatever became of it.
-    pub(super) fn only_reads(&self) -> bool {
+    pub(crate) fn only_reads(&self) -> bool {
         match self {
             Self::Read { .. } | Self::Scan { .. } | Self::MapVersion => true,
             Self::Write(command) | Self::Change { command, .. } => command.only_reads(),
@@ -97,7 +96,7 @@ impl Operation {
     }
 
     /// Returns the shard that it names. `None`: it is for the owner of its key.
-    pub(super) fn names(&self) -> Option<ShardId> {
+    pub(crate) fn names(&self) -> Option<ShardId> {
         match self {
             Self::Read { .. } | Self::Write(_) => None,
             Self::Change { shard, .. } | Self::Scan { shard, .. } => Some(*shard),

@@ -1,77 +1,36 @@
-//! A node: one process of a cluster, with its data directory, its replicas and its connections.
-//!
-//! [`Node`] is the public handle. Behind it are these parts; each uses only those listed before it:
+//! What one process holds, below all that concerns the cluster. Each part uses only those listed before it:
 //!
 //! | Part | Owns |
 //! |---|---|
+//! | [`api`] | requests to a shard, and their responses |
 //! | [`directory`] | the data directory: identity, memory of peers, log |
 //! | [`context`] | configuration, transport, routing table, background tasks |
 //! | [`replicas`] | the open replicas and what they share |
 //! | [`leaders`] | leader balancing and transfers |
-//! | [`routing`] | the path of a request to its shard |
-//! | [`status`] | peers' reports, readiness, metrics |
-//! | [`membership`] | following the cluster map, and changing it |
-//! | [`bootstrap`] | creating a cluster |
-//! | [`feed`], [`channels`] | watches; publish and subscribe |
-//! | [`commands`] | what clients can ask |
-//!
-//! [`lifecycle`] builds, starts and stops the parts. [`dispatch`] hands them frames from peers.
 
-use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use steadfast_codec::types::{NodeId, Release};
 use tokio::time::Instant;
 
-use self::api::Route;
-use self::bootstrap::Bootstrap;
-use self::channels::Channels;
-use self::commands::cursors::Cursors;
-use self::commands::scripts::Scripts;
-use self::commands::views::Views;
-use self::context::Context;
-use self::feed::Feed;
-use self::leaders::Leaders;
-use self::lifecycle::WriterTask;
-use self::membership::Membership;
-use self::replicas::Replicas;
-use self::routing::Router;
-use self::status::Monitor;
-use crate::clock::Clock;
-use crate::disk::Disk;
-use crate::net::{Address, Net};
-use crate::runtime::Threads;
-use crate::shard::Timers;
+use crate::replica::Timers;
 use crate::snapshot::Snapshots;
+use crate::sys::clock::Clock;
+use crate::sys::disk::Disk;
+use crate::sys::net::{Address, Net};
+use crate::sys::runtime::Threads;
 use crate::transport::token::Token;
-use crate::types::{ClusterId, NodeId, Release};
 
-pub mod access;
 pub mod api;
-mod bootstrap;
-pub mod channels;
-mod commands;
-mod context;
-mod directory;
-mod dispatch;
-pub mod feed;
+pub(crate) mod context;
+pub mod directory;
 pub mod leaders;
-mod lifecycle;
-mod membership;
-pub mod placement;
-mod replicas;
-mod routing;
-mod status;
-
-pub use commands::{call, cursors, views, walk};
-pub use directory::{identity, peer_memory, stopped};
-pub use membership::{changes, progress};
-pub use replicas::snapshot;
-pub use status::{cache, health, warnings};
+pub mod replicas;
 
 /// The version of this program.
-const BUILD: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 
 /// A node's configuration. Membership is not part of it: that is replicated state.
 #[derive(Clone, Debug)]
@@ -114,7 +73,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    fn timers(&self) -> Timers {
+    pub(crate) fn timers(&self) -> Timers {
         let Self { heartbeat, election_min, election_max, .. } = *self;
         Timers { heartbeat, election_min, election_max }
     }
@@ -135,32 +94,6 @@ pub struct Seams {
     pub threads: Threads,
 }
 
-/// A running node. Cheap to clone; all clones are one node.
-#[derive(Clone, Debug)]
-pub struct Node {
-    inner: Arc<Inner>,
-    route: Route,
-    /// The user that it acts for. `None`: an administrator, or the node itself.
-    caller: Option<Arc<access::Caller>>,
-}
-
-/// The parts of a node. Each holds those below it that it needs.
-struct Inner {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    leaders: Arc<Leaders>,
-    router: Arc<Router>,
-    monitor: Arc<Monitor>,
-    membership: Arc<Membership>,
-    bootstrap: Bootstrap,
-    feed: Arc<Feed>,
-    channels: Channels,
-    scripts: Scripts,
-    cursors: Cursors,
-    views: Views,
-    writer: Mutex<Option<WriterTask>>,
-}
-
 /// Why a node did not start. Nothing was changed on disk unless the text says so.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -172,85 +105,34 @@ impl From<std::io::Error> for StartError {
     }
 }
 
-impl Node {
-    /// Returns a handle that uses `route` for shards led by other nodes.
-    pub fn via(&self, route: Route) -> Self {
-        Self { route, ..self.clone() }
-    }
-
-    /// Returns the route of this handle.
-    pub fn route(&self) -> Route {
-        self.route
-    }
-
-    /// Returns how many bytes of keys and values it may hold, if that is bounded.
-    pub fn memory_bytes_max(&self) -> Option<u64> {
-        self.inner.ctx.config.settings.memory_bytes_max
-    }
-
-    /// Returns the secret that clients and peers must know.
-    pub fn token(&self) -> &Token {
-        &self.inner.ctx.config.token
-    }
-
-    /// Returns its timers, sizes and bounds.
-    pub fn settings(&self) -> &Settings {
-        &self.inner.ctx.config.settings
-    }
-
-    /// Returns its threads, which connections of clients share.
-    pub fn threads(&self) -> &Threads {
-        &self.inner.ctx.seams.threads
-    }
-
-    /// Returns the cluster that the node belongs to, if it does.
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.inner.ctx.directory.member().map(|member| member.cluster)
-    }
-
-    /// Returns the wall clock in Unix milliseconds, for deadlines exchanged with clients.
-    pub fn wall_ms(&self) -> u64 {
-        self.inner.ctx.seams.clock.wall_ms()
-    }
-}
-
-impl fmt::Debug for Inner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Node({})", self.ctx.me())
-    }
-}
-
 impl Default for Settings {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(400),
             election_max: Duration::from_millis(600),
-            segment_bytes: crate::limits::SEGMENT_BYTES_DEFAULT,
-            segments_max: crate::limits::SEGMENTS_MAX_DEFAULT,
-            log_memory_bytes_max: crate::limits::LOG_MEMORY_BYTES_DEFAULT,
+            segment_bytes: steadfast_codec::limits::SEGMENT_BYTES_DEFAULT,
+            segments_max: steadfast_codec::limits::SEGMENTS_MAX_DEFAULT,
+            log_memory_bytes_max: steadfast_codec::limits::LOG_MEMORY_BYTES_DEFAULT,
             memory_bytes_max: None,
         }
     }
 }
 
 /// Returns the release of this build.
-fn own_release() -> Release {
+pub(crate) fn own_release() -> Release {
     Release::of(BUILD).expect("a version has numbers")
 }
 
 /// Whether an age is known and below `max`.
-fn within(ms_ago: Option<u64>, max: Duration) -> bool {
+pub(crate) fn within(ms_ago: Option<u64>, max: Duration) -> bool {
     ms_ago.is_some_and(|ms| Duration::from_millis(ms) < max)
 }
 
-fn join_ids(nodes: &[NodeId]) -> String {
+pub(crate) fn join_ids(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn elapsed_ms(since: Instant) -> u64 {
+pub(crate) fn elapsed_ms(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
-
-#[cfg(test)]
-pub(in crate::node) mod tests;

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::types::{GroupId, LogPosition, ReplicaId, Term};
 
 use super::ReadFailure;
-use crate::disk::Disk;
-use crate::types::{GroupId, LogPosition, ReplicaId, Term};
+use crate::sys::disk::Disk;
 
 /// All snapshots of a node, by name.
 #[derive(Clone, Debug)]

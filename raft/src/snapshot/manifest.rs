@@ -19,12 +19,12 @@
 use std::{fmt, io};
 
 use bytes::Bytes;
+use steadfast_codec::limits::CHUNK_BYTES;
+use steadfast_codec::types::{GroupId, LogPosition};
+use steadfast_codec::{Encode, Envelope, Source};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::{ReadFailure, SnapshotError, SnapshotReader};
-use crate::codec::{Encode, Envelope, Source};
-use crate::limits::CHUNK_BYTES;
-use crate::types::{GroupId, LogPosition};
 
 const VERSION: u16 = 1;
 const ENVELOPE: Envelope = Envelope { name: "manifest", magic: *b"sfsnapsh", version: VERSION };

@@ -20,15 +20,13 @@
 //!    unknown format is [`SnapshotError::Io`]: it never leads to a removal.
 //!
 //! [`SledSnapshots`] keeps each snapshot as a sled database of its own; [`PlainSnapshots`] as plain
-//! files on the [`crate::disk::Disk`] seam, for simulations, where sled cannot run. Both share the
+//! files on the [`crate::sys::disk::Disk`] seam, for simulations, where sled cannot run. Both share the
 //! directory layout above, the checksummed chunks and the manifest.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use bytes::Bytes;
-
-use crate::types::{GroupId, LogPosition};
+use steadfast_codec::types::{GroupId, LogPosition};
 
 mod folder;
 pub mod manifest;
@@ -38,7 +36,7 @@ pub mod sled;
 pub use self::manifest::{Manifest, Tally, load, verify};
 pub use self::plain::PlainSnapshots;
 pub use self::sled::SledSnapshots;
-pub use crate::disk::Thread;
+pub use crate::sys::disk::Thread;
 
 /// Keeps the snapshots of all shards of a node.
 pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
@@ -70,7 +68,7 @@ pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
 
 /// Writes the chunks of one snapshot.
 pub trait SnapshotWriter: Send {
-    /// Adds the next chunk, of at most [`crate::limits::CHUNK_BYTES`].
+    /// Adds the next chunk, of at most [`steadfast_codec::limits::CHUNK_BYTES`].
     fn chunk(&mut self, bytes: &[u8]) -> io::Result<()>;
     /// Makes all chunks and then the manifest durable, and the snapshot visible. Returns only once both are. Fails with
     /// [`io::ErrorKind::InvalidData`] if the chunks are not those that the manifest describes. After an error the

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::limits::FRAME_BYTES_MAX;
+use steadfast_codec::types::{GroupId, LogPosition};
 
 use super::folder::{SnapshotFolder, read_file};
 use super::manifest::{SEALED_BYTES_MAX, check_publishable, open_chunk, open_manifest, seal_chunk};
 use super::{Manifest, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Tally, Thread};
-use crate::disk::Disk;
-use crate::limits::FRAME_BYTES_MAX;
-use crate::types::{GroupId, LogPosition};
+use crate::sys::disk::Disk;
 
 /// The name of the manifest's file.
 const MANIFEST: &str = "manifest";

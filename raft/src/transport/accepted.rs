@@ -8,6 +8,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use steadfast_codec::limits;
+use steadfast_codec::types::{Boot, GroupId, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::unconstrained;
@@ -25,10 +27,8 @@ use super::handshake::{self, Caller, Hello, Member, Message, Purpose, RefusalMes
 use super::peer::{Newest, PeerState};
 use super::refusal::{Code, Refusal};
 use super::{Incoming, Inner};
-use crate::limits;
-use crate::net::{Address, Listener, Stream};
-use crate::runtime::watch;
-use crate::types::{Boot, GroupId, NodeId};
+use crate::sys::net::{Address, Listener, Stream};
+use crate::sys::runtime::watch;
 
 /// Accepts connections, until the transport closes.
 pub(super) async fn listen(inner: Arc<Inner>, mut listener: Box<dyn Listener>) {

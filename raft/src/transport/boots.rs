@@ -10,11 +10,10 @@
 
 use std::collections::VecDeque;
 
+use steadfast_codec::limits::BOOTS_KEPT_MAX;
+use steadfast_codec::types::{Boot, DirectoryId};
+use steadfast_codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::codec::{Decode, DecodeError, Encode, Sink, Source, layout};
-use crate::limits::BOOTS_KEPT_MAX;
-use crate::types::{Boot, DirectoryId};
 
 /// One boot of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

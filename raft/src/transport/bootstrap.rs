@@ -1,10 +1,10 @@
 //! Bootstrap messages, between nodes that are not yet members of a cluster (D8).
 
 use bytes::Bytes;
+use steadfast_codec::types::{ClusterId, NodeId};
+use steadfast_codec::{Decode, DecodeError, Encode, NODES, TruncatedText, layout};
 
-use crate::codec::{Decode, DecodeError, Encode, NODES, TruncatedText, layout};
-use crate::net::Address;
-use crate::types::{ClusterId, NodeId};
+use crate::sys::net::Address;
 
 const VERSION: u8 = 2;
 

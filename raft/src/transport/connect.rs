@@ -15,6 +15,8 @@
 use std::io;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use steadfast_codec::limits;
+use steadfast_codec::types::Boot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Inner;
@@ -23,9 +25,7 @@ use super::frame::{FrameReader, Outgoing};
 use super::handshake::{self, Hello, Member, PeerInfo, Purpose};
 use super::peer::PeerState;
 use super::refusal::{Code, Refusal};
-use crate::limits;
-use crate::net::{Address, Stream};
-use crate::types::Boot;
+use crate::sys::net::{Address, Stream};
 
 /// A stream to an authenticated peer.
 pub(super) struct Connection {

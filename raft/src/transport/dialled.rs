@@ -5,6 +5,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use rand::RngExt;
+use steadfast_codec::types::{Boot, GroupId, NodeId};
+use steadfast_codec::{DecodeError, limits};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -16,11 +18,8 @@ use super::handshake::{Member, Purpose, ReadError};
 use super::link::{Link, Waiting};
 use super::peer::{Newest, PeerState};
 use super::refusal::{Code, Refusal};
-use crate::codec::DecodeError;
-use crate::limits;
-use crate::net::Address;
-use crate::runtime::{self, watch};
-use crate::types::{Boot, GroupId, NodeId};
+use crate::sys::net::Address;
+use crate::sys::runtime::{self, watch};
 
 /// Timeout for sending the reason when closing a connection.
 pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -20,14 +20,14 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
+use steadfast_codec::types::{Boot, GroupId, LogTime, NodeId, ReplicaId, Role, Sequence};
+use steadfast_codec::{
+    Decode, DecodeError, Encode, Format, List, NODES, Optional, Sink, Source, TruncatedText,
+    layout, limits,
+};
 
 use super::boots::Start;
-use crate::codec::{
-    Decode, DecodeError, Encode, Format, List, NODES, Optional, Sink, Source, TruncatedText, layout,
-};
-use crate::limits;
-use crate::net::Address;
-use crate::types::{Boot, GroupId, LogTime, NodeId, ReplicaId, Role, Sequence};
+use crate::sys::net::Address;
 
 const VERSION: u8 = 4;
 /// The version of releases 0.1 and 0.2.

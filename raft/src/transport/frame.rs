@@ -23,11 +23,9 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes, BytesMut};
+use steadfast_codec::types::GroupId;
+use steadfast_codec::{Decode, DecodeError, Encode, Sink, TruncatedText, layout, limits};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-use crate::codec::{Decode, DecodeError, Encode, Sink, TruncatedText, layout};
-use crate::limits;
-use crate::types::GroupId;
 
 /// Bytes in front of a frame's body.
 pub const HEAD_BYTES: usize = 21;

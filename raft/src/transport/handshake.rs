@@ -13,7 +13,7 @@
 //! purpose or ids. `purpose` is 1 for requests, 2 for snapshots and 3 for bootstrap. A cluster or node of 0 means none,
 //! a `to` of 0 any listener. The rest of a hello is `directory u128 | boots | recovered u64 | synced u64 | lease ms u32
 //! | peer text | http text | zone text | build
-//! text` ([`super::boots`], [`crate::codec`]), that of a refusal is [`super::refusal`]'s, that of a challenge is a
+//! text` ([`super::boots`], [`steadfast_codec`]), that of a refusal is [`super::refusal`]'s, that of a challenge is a
 //! nonce of 32 bytes, that of a proof a nonce and a MAC of 32, that of a seal a MAC.
 //!
 //! The header never changes; any change after it needs a new version. So does a new kind of command: see [`VERSION`].
@@ -24,16 +24,17 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use steadfast_codec::types::{ClusterId, DirectoryId, NodeId, Sequence};
+use steadfast_codec::{
+    Decode, DecodeError, Encode, Format, MILLIS32, Source, TruncatedText, limits,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::boots::{Boots, Start};
 use super::dialled::End;
 use super::refusal::{Code, Refusal};
 use super::token::{self, MAC_BYTES, Token, Transcript};
-use crate::codec::{Decode, DecodeError, Encode, Format, MILLIS32, Source, TruncatedText};
-use crate::limits;
-use crate::net::{Address, Net, Nonce, Stream};
-use crate::types::{ClusterId, DirectoryId, NodeId, Sequence};
+use crate::sys::net::{Address, Net, Nonce, Stream};
 
 const MAGIC: [u8; 8] = *b"steadfst";
 /// Nodes of one version know the same commands, and different versions do not connect, so no entry reaches a replica

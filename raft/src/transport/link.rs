@@ -12,12 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use steadfast_codec::DecodeError;
+use steadfast_codec::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
+use steadfast_codec::types::{GroupId, NodeId};
 use tokio::sync::{Notify, oneshot};
 
 use super::frame::{ANSWER, BODY_BYTES_MAX, Frame, Kind, Outgoing, REFUSED, Refused};
-use crate::codec::DecodeError;
-use crate::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
-use crate::types::{GroupId, NodeId};
 
 /// Why a request was not even queued: the other end will never see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -37,20 +37,19 @@
 //! 7. A draining node answers the requests it has received, if it can before the deadline.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Boot, GroupId, NodeId};
 use tokio::time::{Instant, timeout_at};
 
-use crate::limits;
-use crate::net::{Address, Net};
-use crate::runtime::{self, Task, watch};
-use crate::types::{Boot, GroupId, NodeId};
+use crate::sys::net::{Address, Net};
+use crate::sys::runtime::{self, Task, watch};
 
 pub mod boots;
 pub mod bootstrap;
@@ -70,8 +69,7 @@ mod non_member;
 mod tests;
 
 use dialled::End;
-use exchange::Exchange;
-use exchange::SeenAddress;
+use exchange::{Exchange, SeenAddress};
 use frame::{Kind, Refused};
 use handshake::PeerInfo;
 pub use non_member::{AskError, CLIENT_PORT};
@@ -259,7 +257,7 @@ impl fmt::Debug for Transport {
 }
 
 impl Transport {
-    /// Listens for peers, accepting only those that know `token`. Call it inside [`crate::runtime::with_seed`].
+    /// Listens for peers, accepting only those that know `token`. Call it inside [`crate::sys::runtime::with_seed`].
     pub async fn start(
         net: Arc<dyn Net>,
         listen: &Address,

@@ -1,17 +1,16 @@
 //! Requests to nodes that are not peers yet, because they are about to form or join a cluster.
 
 use bytes::Bytes;
+use steadfast_codec::types::{GroupId, NodeId};
 
-use super::Transport;
-use super::connect;
 use super::dialled::{self, End};
 use super::frame::{Kind, Refused};
 use super::handshake::{Hello, PeerInfo, Purpose};
 use super::link::{Link, NoAnswer, NotSent};
 use super::peer::PeerState;
 use super::refusal::{Code, Refusal};
-use crate::net::Address;
-use crate::types::{GroupId, NodeId};
+use super::{Transport, connect};
+use crate::sys::net::Address;
 
 /// The error for an address that speaks HTTP.
 pub const CLIENT_PORT: &str =

@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_codec::limits::ROUND_TRIPS_KEPT;
+use steadfast_codec::types::{Boot, GroupId, NodeId, Release};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -17,10 +19,8 @@ use super::exchange::SeenAddress;
 use super::frame::Kind;
 use super::handshake::{PeerInfo, Purpose};
 use super::link::{Link, NotSent, Waiting};
-use crate::limits::ROUND_TRIPS_KEPT;
-use crate::net::Address;
-use crate::runtime::{self, Task, watch};
-use crate::types::{Boot, GroupId, NodeId, Release};
+use crate::sys::net::Address;
+use crate::sys::runtime::{self, Task, watch};
 
 /// Another node of the cluster. Cheap to clone; all clones are one peer.
 #[derive(Clone)]

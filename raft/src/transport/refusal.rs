@@ -4,9 +4,8 @@
 //! [`Code::Other`], so that a newer node's error text still arrives.
 
 use bytes::Bytes;
-
-use crate::codec::{DecodeError, Encode, Source, TruncatedText, Via, layout};
-use crate::types::NodeId;
+use steadfast_codec::types::NodeId;
+use steadfast_codec::{DecodeError, Encode, Source, TruncatedText, Via, layout};
 
 /// Why one end rejects the other.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -22,12 +22,12 @@ use std::sync::Arc;
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
+use steadfast_codec::limits;
 use subtle::ConstantTimeEq;
 
 use super::handshake::Message;
 use super::refusal::{Code, Refusal};
-use crate::limits;
-use crate::net::Nonce;
+use crate::sys::net::Nonce;
 
 /// Bytes of a MAC.
 pub(super) const MAC_BYTES: usize = 32;

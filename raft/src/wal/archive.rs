@@ -21,14 +21,14 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::GroupId;
 
 use super::LogEntry;
 use super::batch::{HEADER_BYTES, Header, Secret, SegmentId};
 use super::index::{BatchAt, Index};
 use super::record::find_entries;
 use super::segment::SegmentFile;
-use crate::limits;
-use crate::types::GroupId;
 
 /// A segment in use.
 #[derive(Debug)]

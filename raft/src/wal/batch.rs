@@ -15,10 +15,10 @@
 //! length.
 
 use crc32fast::Hasher;
+use steadfast_codec::types::{Boot, DirectoryId, Sequence};
+use steadfast_codec::{Encode, LittleEndian, Source, layout};
 
 use super::record::Record;
-use crate::codec::{Encode, LittleEndian, Source, layout};
-use crate::types::{Boot, DirectoryId, Sequence};
 
 /// The unit of lengths on disk, and the grid on which recovery looks for headers.
 pub(super) const BLOCK_BYTES: usize = 4096;

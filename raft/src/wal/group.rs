@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use prometheus_client::metrics::histogram::Histogram;
+use steadfast_codec::types::{GroupId, LogPosition, Sequence, Vote};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::archive::{self, Archive};
@@ -15,10 +16,9 @@ use super::record::Record;
 use super::space::{Counts, Full, Gauges, Origin, Pressure, Room};
 use super::writer::{Wakeup, WriterRequest};
 use super::{Done, GroupState, LogClosed, LogEntry};
-use crate::disk::Thread;
 use crate::mutant::Mutant;
-use crate::runtime::watch;
-use crate::types::{GroupId, LogPosition, Sequence, Vote};
+use crate::sys::disk::Thread;
+use crate::sys::runtime::watch;
 
 /// The log of a node. Cheap to clone.
 ///

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use steadfast_codec::types::GroupId;
+
 use super::LogEntry;
 use super::index::GroupSummary;
 use super::record::{Record, entry_bytes};
 use super::space::{Gauges, Held};
-use crate::types::GroupId;
 
 /// Newest parts that are checked before a full search.
 const NEWEST_PARTS: usize = 4;

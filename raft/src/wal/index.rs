@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, LogPosition, Term};
+
 use super::batch::SegmentId;
 use super::record::{Record, State, entry_bytes};
 use super::{GroupState, LogEntry};
-use crate::limits;
-use crate::types::{GroupId, LogPosition, Term};
 
 /// A record is inconsistent with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -68,16 +68,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::types::{Boot, DirectoryId, LogPosition, Vote};
 
+use crate::sys::disk::Disk;
 pub use group::{GroupLog, Wal};
-pub use opening::StoredLog;
-pub use opening::open;
-pub use space::Pressure;
-pub use space::{Counts, Full, Room};
+pub use opening::{StoredLog, open};
+pub use space::{Counts, Full, Pressure, Room};
 pub use writer::Writer;
-
-use crate::disk::Disk;
-use crate::types::{Boot, DirectoryId, LogPosition, Vote};
 
 /// The bounds of a log.
 #[derive(Clone, Copy, Debug)]

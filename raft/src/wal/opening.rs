@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Boot, DirectoryId, GroupId, LogPosition, Sequence};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::archive::{self, Archive, LiveSegment};
@@ -20,10 +22,8 @@ use super::space::{Gauges, Pressure, SegmentLimits};
 use super::tail::Tail;
 use super::writer::Writer;
 use super::{GroupState, LogEntry, Place, Start, WalConfig, WalError};
-use crate::disk::{Disk, Thread};
-use crate::limits;
-use crate::runtime::watch;
-use crate::types::{Boot, DirectoryId, GroupId, LogPosition, Sequence};
+use crate::sys::disk::{Disk, Thread};
+use crate::sys::runtime::watch;
 
 /// Opens or creates the log of a directory.
 ///

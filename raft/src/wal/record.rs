@@ -21,11 +21,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::types::{GroupId, LogPosition, Vote};
+use steadfast_codec::{Decode, DecodeError, Encode, LittleEndian, Sink, Source, layout};
 
 use super::batch::Secret;
 use super::{LogEntry, Payload};
-use crate::codec::{Decode, DecodeError, Encode, LittleEndian, Sink, Source, layout};
-use crate::types::{GroupId, LogPosition, Vote};
 
 /// What the log holds of a group besides its entries.
 ///

@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use steadfast_codec::types::Sequence;
+use steadfast_codec::{LittleEndian, Source};
 
 use super::archive::LiveSegment;
 use super::batch::{
@@ -19,9 +21,7 @@ use super::opening::{failed, open_file, read};
 use super::record::{Record, records};
 use super::segment::{SegmentFile, Segments};
 use super::{Place, WalConfig, WalError};
-use crate::codec::{LittleEndian, Source};
 use crate::mutant::Mutant;
-use crate::types::Sequence;
 
 /// Bytes of a closing batch's payload.
 const CLOSING_BYTES: usize = 17;

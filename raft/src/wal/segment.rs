@@ -8,11 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use steadfast_codec::limits;
 use tokio::time::Instant;
 
 use super::archive::LiveSegment;
-use crate::disk::{Disk, DiskFile, Space, is_full, is_passing};
-use crate::limits;
+use crate::sys::disk::{Disk, DiskFile, Space, is_full, is_passing};
 
 /// A file that holds, or may hold, a segment.
 #[derive(Debug)]

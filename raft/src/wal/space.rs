@@ -24,11 +24,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, Sequence};
 
 use super::WalConfig;
 use super::index::Index;
-use crate::limits;
-use crate::types::{GroupId, Sequence};
 
 /// Why the log takes no more entries. None was appended: not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

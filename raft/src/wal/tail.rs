@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Boot, DirectoryId, Sequence};
 use tokio::time::Instant;
 
 use super::WalConfig;
@@ -14,9 +16,7 @@ use super::index::BatchAt;
 use super::record::{Record, STATE_BYTES_MAX};
 use super::segment::Segments;
 use super::space::{Gauges, Pressure, SegmentLimits, pressure};
-use crate::limits;
 use crate::mutant::Mutant;
-use crate::types::{Boot, DirectoryId, Sequence};
 
 /// The log as its writer sees it.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Tail {
 
     /// Writes a batch, in the next segment if this one has no room. Does not sync it.
     ///
-    /// After a transient error ([`crate::disk::is_passing`]) the same call resumes where this one stopped. `records`
+    /// After a transient error ([`crate::sys::disk::is_passing`]) the same call resumes where this one stopped. `records`
     /// are those not yet in a batch.
     pub(super) fn write(&mut self, records: &mut Vec<Record>) -> io::Result<()> {
         self.pay()?;

@@ -7,6 +7,8 @@ use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 use std::{fmt, io};
 
+use steadfast_codec::limits;
+use steadfast_codec::types::GroupId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -16,11 +18,9 @@ use super::record::Record;
 use super::space::Pressure;
 use super::tail::Tail;
 use super::{Done, archive};
-use crate::disk::{is_full, is_passing};
-use crate::limits;
 use crate::mutant::Mutant;
-use crate::runtime::watch;
-use crate::types::GroupId;
+use crate::sys::disk::{is_full, is_passing};
+use crate::sys::runtime::watch;
 
 /// Owns the files of a log. Runs as a thread in production and as a task in simulation, until the
 /// log is closed or its last handle is dropped; then it writes and syncs what is queued, and a

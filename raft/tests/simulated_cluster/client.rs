@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use steadfast_raft::command::{Command, Condition};
+use steadfast_codec::types::{Key, Revision, ShardId, Slot, TtlMs, Value};
 use steadfast_raft::node::api::{
     Consistency, Facts, Guarantee, ReadAnswer, RequestError, Route, WriteResult,
 };
-use steadfast_raft::types::{Key, Revision, ShardId, Slot, TtlMs, Value};
+use steadfast_state::entry::{Command, Condition};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::history::{Ask, At, Freshness, History, If, Outcome, Record};

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use steadfast_raft::command::eviction::Policy;
+use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
 use steadfast_raft::node::Settings;
 use steadfast_raft::node::api::{InitRequest, ShardHash, ShardStatus};
-use steadfast_raft::runtime;
-use steadfast_raft::types::{ClusterId, LogPosition, NodeId, ShardId};
+use steadfast_raft::sys::runtime;
+use steadfast_state::entry::eviction::Policy;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::Keys;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use steadfast_codec::types::{NodeId, ShardId, Term};
 use steadfast_raft::node::api::ShardStatus;
-use steadfast_raft::types::{NodeId, ShardId, Term};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Cluster, LOOK_INTERVAL};

@@ -16,16 +16,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use rand::{Rng, RngExt};
-use steadfast_raft::clock::SimClock;
-use steadfast_raft::disk::{Disk, SimDisk};
-use steadfast_raft::net::sim::Fabric;
-use steadfast_raft::net::{Address, SimNet};
-use steadfast_raft::node::{Node, NodeConfig, Seams, Settings};
-use steadfast_raft::runtime::Threads;
-use steadfast_raft::runtime::freezer::Freezer;
-use steadfast_raft::runtime::watch;
+use steadfast_codec::types::NodeId;
+use steadfast_raft::node::{NodeConfig, Seams, Settings};
+use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::PlainSnapshots;
-use steadfast_raft::types::NodeId;
+use steadfast_raft::sys::clock::SimClock;
+use steadfast_raft::sys::disk::{Disk, SimDisk};
+use steadfast_raft::sys::net::sim::Fabric;
+use steadfast_raft::sys::net::{Address, SimNet};
+use steadfast_raft::sys::runtime::freezer::Freezer;
+use steadfast_raft::sys::runtime::{Threads, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::locked;

@@ -46,7 +46,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
-use steadfast_raft::runtime;
+use steadfast_raft::sys::runtime;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 

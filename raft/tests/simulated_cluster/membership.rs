@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use steadfast_raft::node::Node;
-use steadfast_raft::node::changes::ChangeRequest;
-use steadfast_raft::runtime;
-use steadfast_raft::types::{LogPosition, ShardId};
+use steadfast_codec::types::{LogPosition, ShardId};
+use steadfast_raft::cluster::membership::changes::ChangeRequest;
+use steadfast_raft::service::Node;
+use steadfast_raft::sys::runtime;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::Cluster;

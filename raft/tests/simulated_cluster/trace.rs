@@ -16,8 +16,8 @@ use std::{fmt, fs, io};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use steadfast_raft::disk::{Disk, DiskFile, Space};
-use steadfast_raft::net::{Address, Listener, Net, Nonce, Stream};
+use steadfast_raft::sys::disk::{Disk, DiskFile, Space};
+use steadfast_raft::sys::net::{Address, Listener, Net, Nonce, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};

@@ -23,10 +23,10 @@ use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest, NDJSON};
 use steadfast_cli::api::header;
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::ClusterId;
 use steadfast_raft::node::api::{Consistency, Content, Facts, Listed, RequestError, Scan};
-use steadfast_raft::types::ClusterId;
+use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::large::{Interrupted, LargeCollection, NextStep};
@@ -285,8 +285,8 @@ fn line(listed: &Listed, now_ms: u64) -> Line {
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderMap;
+    use steadfast_codec::types::{Revision, TtlMs, Value};
     use steadfast_raft::node::api::Kind;
-    use steadfast_raft::types::{Revision, TtlMs, Value};
 
     use super::*;
 

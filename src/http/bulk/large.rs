@@ -9,11 +9,11 @@
 
 use bytes::Bytes;
 use steadfast_cli::api::bulk::Line;
-use steadfast_raft::command::call::Output;
-use steadfast_raft::node::Node;
+use steadfast_codec::types::{Key, Revision, Slot};
 use steadfast_raft::node::api::{Consistency, Facts, ItemPage, Kind, Listed, RequestError};
-use steadfast_raft::node::views::{View, ViewError};
-use steadfast_raft::types::{Key, Revision, Slot};
+use steadfast_raft::service::Node;
+use steadfast_raft::service::views::{View, ViewError};
+use steadfast_state::entry::call::Output;
 use tokio::time::Instant;
 
 use crate::items::ItemLines;

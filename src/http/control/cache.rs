@@ -9,10 +9,10 @@ use steadfast_cli::api::cluster::Eviction;
 use steadfast_cli::api::namespace::NamespaceStats;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::eviction::{NoPolicy, Policy};
-use steadfast_raft::limits;
-use steadfast_raft::node::cache::Rank;
-use steadfast_raft::shard::namespaces::NamespaceCounts;
+use steadfast_codec::limits;
+use steadfast_raft::cluster::status::cache::Rank;
+use steadfast_raft::replica::namespaces::NamespaceCounts;
+use steadfast_state::entry::eviction::{NoPolicy, Policy};
 
 use super::{json, setting};
 use crate::http::connection::Caller;
@@ -56,7 +56,7 @@ pub(in crate::http) fn keys<'a>(
     Box::pin(async move {
         let (rank, count) = parse(request.uri())?;
         let top = app.node.top_keys(rank, count).await;
-        let key = |it: &steadfast_raft::node::cache::TopKey| {
+        let key = |it: &steadfast_raft::cluster::status::cache::TopKey| {
             let (key, key64) = text_or_base64(it.key.as_bytes());
             TopKey { key, key64, bytes: it.bytes, uses: it.uses }
         };

@@ -6,9 +6,9 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use steadfast_cli::api::cluster::InitRequest as Wire;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
-use steadfast_raft::net::Address;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::InitRequest;
+use steadfast_raft::sys::net::Address;
 
 use crate::http::body;
 use crate::http::problem::refused;

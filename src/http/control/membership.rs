@@ -20,14 +20,14 @@ use steadfast_cli::api::membership::{
     PlannedChange, REASON_BYTES_MAX, State, Unsafe,
 };
 use steadfast_cli::api::problem::{Problem, code};
-use steadfast_raft::command::membership::Request as Requested;
-use steadfast_raft::limits;
-use steadfast_raft::net::Address;
-use steadfast_raft::node::Node;
-use steadfast_raft::node::changes::{self, ChangeError, ChangeRequest};
-use steadfast_raft::node::placement::plan;
-use steadfast_raft::node::progress::Progress;
-use steadfast_raft::types::{Epoch, NodeId, OperationId};
+use steadfast_codec::limits;
+use steadfast_codec::types::{Epoch, NodeId, OperationId};
+use steadfast_raft::cluster::membership::changes::{self, ChangeError, ChangeRequest};
+use steadfast_raft::cluster::membership::progress::Progress;
+use steadfast_raft::cluster::placement::plan;
+use steadfast_raft::service::Node;
+use steadfast_raft::sys::net::Address;
+use steadfast_state::entry::membership::Request as Requested;
 use tokio::time::Instant;
 
 use super::{init, json, no_parameters, no_such_node};
@@ -441,11 +441,11 @@ fn alternative(plan: &plan::Plan, asked: &ChangeRequest) -> String {
 mod tests {
     use steadfast_cli::api::membership::{Kind, State};
     use steadfast_cli::api::problem::{Outcome, Retry};
-    use steadfast_raft::command::meta::Addresses;
-    use steadfast_raft::node::changes::Already;
-    use steadfast_raft::node::placement::plan::{Blocked, Plan};
-    use steadfast_raft::state::meta::OperationRecord;
-    use steadfast_raft::types::{LogTime, ShardId};
+    use steadfast_codec::types::{LogTime, ShardId};
+    use steadfast_raft::cluster::membership::changes::Already;
+    use steadfast_raft::cluster::placement::plan::{Blocked, Plan};
+    use steadfast_state::entry::meta::Addresses;
+    use steadfast_state::machine::meta::OperationRecord;
 
     use super::*;
 

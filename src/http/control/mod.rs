@@ -16,9 +16,10 @@ use steadfast_cli::api::cluster::Version;
 use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::problem::{Problem, code};
 use steadfast_cli::api::{many, txn};
-use steadfast_raft::limits;
-use steadfast_raft::node::{Node, Settings};
-use steadfast_raft::types::ShardId;
+use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
+use steadfast_raft::node::Settings;
+use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::connection::Caller;

@@ -6,10 +6,10 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::eviction::NoPolicy;
-use steadfast_raft::command::namespace::{Namespace, NamespaceError, Namespaces};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
+use steadfast_state::entry::eviction::NoPolicy;
+use steadfast_state::entry::namespace::{Namespace, NamespaceError, Namespaces};
 
 use super::users::names;
 use super::{json, setting};
@@ -117,7 +117,7 @@ fn answer(all: &Namespaces) -> Response {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use steadfast_raft::command::eviction::Policy;
+    use steadfast_state::entry::eviction::Policy;
 
     use super::*;
 

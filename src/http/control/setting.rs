@@ -4,7 +4,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
 use serde::de::DeserializeOwned;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use tokio::time::Instant;
 
 use crate::http::problem::no_cluster;

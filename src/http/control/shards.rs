@@ -7,11 +7,11 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use steadfast_cli::api::cluster::{SnapshotAnswer, TransferAnswer, TransferRequest};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::NodeId;
 use steadfast_raft::node::leaders::transfer::{Refusal, TransferError};
-use steadfast_raft::node::snapshot::SnapshotFailure;
-use steadfast_raft::types::NodeId;
+use steadfast_raft::node::replicas::snapshot::SnapshotFailure;
+use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::{json, no_such_node, no_such_shard, shard_in};
@@ -151,7 +151,7 @@ fn snapshot_error(error: &SnapshotFailure) -> Box<Problem> {
 #[cfg(test)]
 mod tests {
     use steadfast_cli::api::problem::{Outcome, Retry};
-    use steadfast_raft::types::ShardId;
+    use steadfast_codec::types::ShardId;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::users::{
     GrantView, NewToken, RoleRequest, TokenRequest, TokenView, UserRequest, UserView, UsersView,
 };
-use steadfast_raft::command::access::{Grant, User, UserToken, Users};
 use steadfast_raft::node::api::RequestError;
+use steadfast_state::entry::access::{Grant, User, UserToken, Users};
 use tokio::time::Instant;
 
 use super::{json, setting};

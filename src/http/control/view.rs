@@ -1,15 +1,15 @@
 //! Converts the node's status to wire types.
 
 use steadfast_cli::api::{cluster as wire, routing};
+use steadfast_codec::types::{LogPosition, NodeId, Role};
+use steadfast_raft::cluster::status::health::Conditions;
+use steadfast_raft::cluster::status::warnings::Warning;
 use steadfast_raft::node::api::{
     InitAnswer, NodeFacts, NodeStatus, Routing, ShardFacts, ShardHash, ShardRoute, ShardStatus,
     Status,
 };
-use steadfast_raft::node::health::Conditions;
-use steadfast_raft::node::warnings::Warning;
-use steadfast_raft::state::meta::NodePhase;
 use steadfast_raft::transport::exchange::ReplicaFacts;
-use steadfast_raft::types::{LogPosition, NodeId, Role};
+use steadfast_state::machine::meta::NodePhase;
 
 /// Converts a node's status.
 pub(super) fn of_status(
@@ -201,11 +201,12 @@ fn of_role(role: Role) -> wire::Role {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use steadfast_raft::net::Address;
+    use steadfast_codec::types::{ClusterId, Epoch, GroupId, ReplicaId, ShardId, Term};
     use steadfast_raft::node::api::Unreachable;
+    use steadfast_raft::sys::net::Address;
     use steadfast_raft::transport::exchange::ReplicaFacts;
-    use steadfast_raft::types::{ClusterId, Epoch, GroupId, ReplicaId, ShardId, Term};
+
+    use super::*;
 
     #[test]
     fn view_reflects_the_nodes_status() {
@@ -373,7 +374,7 @@ mod tests {
 
     #[test]
     fn shard_route_names_its_location() {
-        let slot = |number| steadfast_raft::types::Slot::new(number).expect("a slot");
+        let slot = |number| steadfast_codec::types::Slot::new(number).expect("a slot");
         let routing = Routing {
             cluster: Some(ClusterId(0xabc)),
             epoch: Epoch(4),

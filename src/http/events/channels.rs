@@ -13,12 +13,12 @@ use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind, PublishAnswer}
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::access::Rights;
-use steadfast_raft::data::access::{Denied, Permission};
-use steadfast_raft::data::pattern::literal_prefix;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
-use steadfast_raft::node::channels::{Delivery, Interest, Subscriber, TooMany};
+use steadfast_codec::limits;
+use steadfast_raft::service::Node;
+use steadfast_raft::service::pubsub::{Delivery, Interest, Subscriber, TooMany};
+use steadfast_state::commands::pattern::literal_prefix;
+use steadfast_state::entry::access::Rights;
+use steadfast_state::permissions::{Denied, Permission};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -229,7 +229,7 @@ impl Source for Subscription {
 mod tests {
     use axum::http::{HeaderMap, Uri};
     use http_body_util::BodyExt;
-    use steadfast_raft::command::access::Grant;
+    use steadfast_state::entry::access::Grant;
     use tokio::sync::watch;
 
     use super::*;

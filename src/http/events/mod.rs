@@ -20,7 +20,7 @@ use steadfast_cli::api::bulk::NDJSON;
 use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind};
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Draining;

@@ -7,11 +7,11 @@ use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
-use steadfast_raft::data::keyspace::event::{Effect, Event};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
-use steadfast_raft::node::feed::{Item, Watch, WatchError};
+use steadfast_raft::service::Node;
+use steadfast_raft::service::watch::{Item, Watch, WatchError};
+use steadfast_state::keyspace::event::{Effect, Event};
 use tokio::time::Instant;
 
 use super::{EventStream, Framing, Source};

@@ -19,14 +19,14 @@ use steadfast_cli::api::header;
 use steadfast_cli::api::incr::IncrAnswer;
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::problem::{Problem, code};
-use steadfast_raft::command::increment::Uncounted;
-use steadfast_raft::command::transaction::{Aborted, Obstacle};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
     Elsewhere, Facts, Found, Guarantee, Held, OutputsAnswer, ReadAnswer, Route, WriteAnswer,
     WriteResult,
 };
-use steadfast_raft::types::{Revision, TtlMs};
+use steadfast_state::entry::increment::Uncounted;
+use steadfast_state::entry::transaction::{Aborted, Obstacle};
 
 use super::condition::Versions;
 use super::lease::Fetched;
@@ -361,12 +361,13 @@ fn version(headers: &mut HeaderMap, revision: Revision, expires_in: Option<TtlMs
 
 #[cfg(test)]
 mod tests {
-    use super::super::condition::Tags;
-    use super::*;
     use axum::body::to_bytes;
     use steadfast_cli::api::problem::Problem;
+    use steadfast_codec::types::{Epoch, LogTime, NodeId, ReplicaId, ShardId, Term, Value};
     use steadfast_raft::node::api::Kind;
-    use steadfast_raft::types::{Epoch, LogTime, NodeId, ReplicaId, ShardId, Term, Value};
+
+    use super::super::condition::Tags;
+    use super::*;
 
     fn facts() -> Facts {
         Facts {

@@ -8,12 +8,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use steadfast_cli::api::command::Word;
 use steadfast_cli::api::problem::{Outcome, Problem};
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::access::Permission;
-use steadfast_raft::data::{Failure, Operation};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
 use steadfast_raft::node::api::{Consistency, Route};
+use steadfast_raft::service::Node;
+use steadfast_state::commands::{Failure, Operation};
+use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
 
 use super::problem::{RequestKind, forbidden, refused, request_error};

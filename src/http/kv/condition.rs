@@ -7,8 +7,8 @@
 use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderValue};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::Condition;
-use steadfast_raft::types::Revision;
+use steadfast_codec::types::Revision;
+use steadfast_state::entry::Condition;
 
 use crate::http::problem::refused;
 

@@ -5,13 +5,13 @@ use std::time::Duration;
 use axum::http::{HeaderMap, Uri};
 use steadfast_cli::api::incr::{IncrRequest, PATH};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::increment::{Increment, TtlPolicy, Uncounted};
-use steadfast_raft::command::transaction::{Aborted, Obstacle, Step};
-use steadfast_raft::command::{Command, Condition};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{Consistency, RequestError, Route, WriteAnswer, WriteResult};
-use steadfast_raft::types::Key;
+use steadfast_raft::service::Node;
+use steadfast_state::entry::increment::{Increment, TtlPolicy, Uncounted};
+use steadfast_state::entry::transaction::{Aborted, Obstacle, Step};
+use steadfast_state::entry::{Command, Condition};
 use tokio::time::Instant;
 
 use super::problem::refused;
@@ -135,11 +135,12 @@ fn key_at_bound<'a>(command: &'a Command, result: &WriteResult) -> Option<&'a Ke
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use axum::http::HeaderValue;
     use axum::http::header::CONTENT_TYPE;
     use bytes::Bytes;
-    use steadfast_raft::types::{Revision, TtlMs};
+    use steadfast_codec::types::{Revision, TtlMs};
+
+    use super::*;
 
     fn asked(target: &str, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
         Parameters::parse(&target.parse().expect("a target"), headers)

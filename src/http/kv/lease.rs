@@ -18,12 +18,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use steadfast_raft::command::call::Output;
-use steadfast_raft::data::Operation;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{Consistency, Elsewhere, Found, ReadAnswer, RequestError};
-use steadfast_raft::types::{Key, Revision, TtlMs};
+use steadfast_raft::service::Node;
+use steadfast_state::commands::Operation;
+use steadfast_state::entry::call::Output;
 use tokio::time::{Instant, sleep_until};
 
 use super::wait::{Wait, Wakeup};
@@ -177,9 +177,9 @@ async fn request_lease(
 mod tests {
     use bytes::Bytes;
     use futures_util::future::join_all;
-    use steadfast_raft::command::{Command, Condition};
+    use steadfast_codec::types::Value;
     use steadfast_raft::node::api::WriteResult;
-    use steadfast_raft::types::Value;
+    use steadfast_state::entry::{Command, Condition};
     use tokio::sync::watch;
     use tokio::time::sleep;
 

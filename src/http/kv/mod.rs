@@ -4,12 +4,12 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::Command;
-use steadfast_raft::data::access::Permission;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::Value;
 use steadfast_raft::node::api::{RequestError, Route};
-use steadfast_raft::types::Value;
+use steadfast_raft::service::Node;
+use steadfast_state::entry::Command;
+use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
 
 use super::connection::Caller;

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use steadfast_cli::api::key::{self, from_key64, needs_key64, percent_decode, to_key64};
 use steadfast_cli::api::problem::{Problem, code};
 use steadfast_cli::api::{duration, header};
-use steadfast_raft::command::Condition;
-use steadfast_raft::limits;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{Consistency, Route};
-use steadfast_raft::types::{Key, Revision, TtlMs};
+use steadfast_state::entry::Condition;
 
 use super::body;
 use super::condition::{self, Versions};
@@ -340,11 +340,12 @@ fn needs_key64_problem(key: &[u8], route: &str, uri: &Uri) -> Box<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::condition::Tags;
-    use super::*;
     use axum::http::HeaderName;
     use bytes::Bytes;
-    use steadfast_raft::types::Revision;
+    use steadfast_codec::types::Revision;
+
+    use super::super::condition::Tags;
+    use super::*;
 
     /// Reads a request line and headers, as in `PUT /v1/kv/a If-Match:*`.
     fn parse(request: &[&str]) -> Result<Parameters, Box<Problem>> {

@@ -8,13 +8,11 @@ use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{DeleteResult, GetResult, IncrResult, OpResult, PutResult};
 use steadfast_cli::api::problem::{Problem, code};
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
-use steadfast_raft::command::transaction::{
-    Check, Step, StepResult, Test, Transacted, Transaction,
-};
-use steadfast_raft::command::{Command, Condition, codec};
-use steadfast_raft::limits;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, LogTime, Revision, Slot};
 use steadfast_raft::node::api::{Facts, Route};
-use steadfast_raft::types::{Key, LogTime, Revision, Slot};
+use steadfast_state::entry::transaction::{Check, Step, StepResult, Test, Transacted, Transaction};
+use steadfast_state::entry::{Command, Condition, codec};
 
 use super::problem::refused;
 use super::{body, request};
@@ -185,12 +183,12 @@ pub(super) fn answer(transacted: &Transacted, facts: &Facts) -> TxnAnswer {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use steadfast_raft::command::increment::Counted;
-    use steadfast_raft::command::transaction::FoundItem;
-    use steadfast_raft::types::{NodeId, ShardId, Value};
-
     use bytes::Bytes;
+    use steadfast_codec::types::{NodeId, ShardId, Value};
+    use steadfast_state::entry::increment::Counted;
+    use steadfast_state::entry::transaction::FoundItem;
+
+    use super::*;
 
     fn transaction(json: &str) -> Result<Transaction, Box<Problem>> {
         let command = parse(json.as_bytes())?;
@@ -284,10 +282,10 @@ mod tests {
             shard: ShardId(1),
             node: NodeId(1),
             leader: None,
-            term: steadfast_raft::types::Term::default(),
+            term: steadfast_codec::types::Term::default(),
             applied: Revision(9),
             log_time: LogTime(1_000),
-            map_epoch: steadfast_raft::types::Epoch(1),
+            map_epoch: steadfast_codec::types::Epoch(1),
         };
         let json = serde_json::to_value(answer(&transacted, &facts)).expect("JSON");
         let expected = serde_json::json!({

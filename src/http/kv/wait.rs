@@ -7,14 +7,14 @@
 
 use std::time::Duration;
 
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, TtlMs};
 use steadfast_raft::node::api::{
     Bound, Consistency, Elsewhere, Found, ReadAnswer, Refusal, RequestError, Route,
 };
-use steadfast_raft::node::call::Waiting;
-use steadfast_raft::shard::waits::KeyWait;
-use steadfast_raft::types::{Key, TtlMs};
+use steadfast_raft::replica::waits::KeyWait;
+use steadfast_raft::service::Node;
+use steadfast_raft::service::call::Waiting;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until};
 

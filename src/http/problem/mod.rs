@@ -23,11 +23,11 @@ use serde::Serialize;
 use steadfast_cli::api::problem::{
     CONTENT_TYPE as PROBLEM_JSON, Leader, Outcome, Problem, Retry, code,
 };
-use steadfast_raft::command::namespace::Limit;
+use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_raft::node::api::{
     self, Elsewhere, InitError, Refusal, RequestError, Status, UnknownOutcome,
 };
-use steadfast_raft::types::{NodeId, ShardId};
+use steadfast_state::entry::namespace::Limit;
 
 pub(super) mod codes;
 /// Seconds after which a refused request may be sent again: longer than an election takes.
@@ -423,12 +423,13 @@ fn leader(node: NodeId, status: &Status) -> Leader {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use steadfast_raft::command::namespace::Violation;
-    use steadfast_raft::net::Address;
+    use steadfast_codec::types::{Epoch, Revision};
     use steadfast_raft::node::api::{Bound, NodeStatus};
-    use steadfast_raft::state::meta::NodePhase;
-    use steadfast_raft::types::{Epoch, Revision};
+    use steadfast_raft::sys::net::Address;
+    use steadfast_state::entry::namespace::Violation;
+    use steadfast_state::machine::meta::NodePhase;
+
+    use super::*;
 
     const SHARD: ShardId = ShardId(1);
     const NODE: NodeId = NodeId(2);

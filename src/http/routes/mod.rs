@@ -14,7 +14,7 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use schemars::{Schema, SchemaGenerator};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::data::access::Need;
+use steadfast_state::permissions::Need;
 
 use super::App;
 use super::connection::Caller;

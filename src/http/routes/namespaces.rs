@@ -2,7 +2,7 @@
 
 use schemars::SchemaGenerator;
 use steadfast_cli::api::namespace::{NamespaceRequest, NamespacesView};
-use steadfast_raft::data::access::Need;
+use steadfast_state::permissions::Need;
 
 use super::{Answer, Body, Handler, Route};
 use crate::http::control::namespaces;

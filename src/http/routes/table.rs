@@ -20,7 +20,7 @@ use steadfast_cli::api::routing::Routing;
 use steadfast_cli::api::txn::{TxnAnswer, TxnRequest};
 use steadfast_cli::api::users::{NewToken, RoleRequest, TokenRequest, UserRequest, UsersView};
 use steadfast_cli::api::watch::{WATCH_PATH, WatchEvent};
-use steadfast_raft::data::access::Need;
+use steadfast_state::permissions::Need;
 
 use super::{Answer, Body, Handled, Handler, Route, namespaces};
 use crate::http::control::{self, cache, membership, users};

@@ -1,7 +1,7 @@
 //! Who may run which command, and what they see.
 
-use steadfast_raft::data::access::{Need, Permission};
-use steadfast_raft::data::{Keys, Operation};
+use steadfast_state::commands::{Keys, Operation};
+use steadfast_state::permissions::{Need, Permission};
 
 use super::*;
 use crate::access::tests::{CALLERS, TOKEN, allowed, check_table, with_users};

@@ -3,8 +3,8 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast_raft::command::call::Call;
 use steadfast_raft::node::api::Consistency;
+use steadfast_state::entry::call::Call;
 
 use super::*;
 

@@ -21,7 +21,7 @@ fn a_script_is_sent_once_and_then_called_by_its_hash() {
 
         // What came before it in a pipeline is known, and so is a text that was run.
         let text = "return redis.call('incr', KEYS[1])";
-        let hash = steadfast_raft::script::sha1(text.as_bytes());
+        let hash = steadfast_lua::sha1(text.as_bytes());
         let pipeline =
             format!("SCRIPT EXISTS {hash}\r\nEVAL \"{text}\" 1 n\r\nEVALSHA {hash} 1 n\r\nGET n");
         assert_eq!(client.ask(&pipeline).await, "*1 :0 :1 :2 $1 2");

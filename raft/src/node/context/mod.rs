@@ -4,33 +4,33 @@
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
+use steadfast_state::entry::eviction::Policy;
+use steadfast_state::entry::meta::Addresses;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use self::tasks::Tasks;
 use super::directory::Directory;
 use super::{NodeConfig, Seams};
-use crate::command::eviction::Policy;
-use crate::command::meta::Addresses;
-use crate::limits;
-use crate::net::Address;
-use crate::runtime::watch;
+use crate::sys::net::Address;
+use crate::sys::runtime::watch;
 use crate::transport::bootstrap::Verdict;
 use crate::transport::frame::Kind;
 use crate::transport::{AskError, Transport};
-use crate::types::{GroupId, NodeId, ReplicaId};
 
 mod table;
 mod tasks;
 
-pub(super) use table::RoutingTable;
+pub(crate) use table::RoutingTable;
 
 /// What every part of a node needs.
-pub(super) struct Context {
-    pub(super) config: NodeConfig,
-    pub(super) seams: Seams,
-    pub(super) directory: Arc<Directory>,
-    pub(super) tasks: Tasks,
+pub(crate) struct Context {
+    pub(crate) config: NodeConfig,
+    pub(crate) seams: Seams,
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) tasks: Tasks,
     /// Set after the parts exist, because its callbacks lead to them.
     transport: OnceLock<Transport>,
     /// Empty until the map is known.
@@ -40,14 +40,14 @@ pub(super) struct Context {
 
 /// The circumstances in which this node last refused a write for lack of memory.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MemoryRefusal {
-    pub(super) at: Instant,
-    pub(super) state_bytes: u64,
-    pub(super) policy: Policy,
+pub(crate) struct MemoryRefusal {
+    pub(crate) at: Instant,
+    pub(crate) state_bytes: u64,
+    pub(crate) policy: Policy,
 }
 
 impl Context {
-    pub(super) fn new(config: NodeConfig, seams: Seams, directory: Directory) -> Self {
+    pub(crate) fn new(config: NodeConfig, seams: Seams, directory: Directory) -> Self {
         let (tasks, transport, table, memory_refusal) = Default::default();
         Self {
             config,
@@ -61,49 +61,49 @@ impl Context {
     }
 
     /// Returns this node's id, or 0 while it belongs to no cluster. Takes no lock.
-    pub(super) fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.directory.node()
     }
 
-    pub(super) fn set_transport(&self, transport: Transport) {
+    pub(crate) fn set_transport(&self, transport: Transport) {
         assert!(self.transport.set(transport).is_ok(), "a node has one transport");
     }
 
-    pub(super) fn transport(&self) -> &Transport {
+    pub(crate) fn transport(&self) -> &Transport {
         self.transport.get().expect("the transport starts with the node")
     }
 
-    pub(super) fn table(&self) -> Arc<RoutingTable> {
+    pub(crate) fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.table.borrow())
     }
 
-    pub(super) fn watch_table(&self) -> watch::Receiver<Arc<RoutingTable>> {
+    pub(crate) fn watch_table(&self) -> watch::Receiver<Arc<RoutingTable>> {
         self.table.subscribe()
     }
 
-    pub(super) fn set_table(&self, table: RoutingTable) {
+    pub(crate) fn set_table(&self, table: RoutingTable) {
         self.table.send_replace(Arc::new(table));
     }
 
     /// Waits until the map has no such replica.
-    pub(super) async fn until_unlisted(&self, group: GroupId, replica: ReplicaId) {
+    pub(crate) async fn until_unlisted(&self, group: GroupId, replica: ReplicaId) {
         let mut tables = self.watch_table();
         let unlisted = tables.wait_for(|table| !table.lists(group, replica)).await;
         unlisted.expect("the node keeps the sending end");
     }
 
     /// Notes that a write was refused because the replicas hold `state_bytes`.
-    pub(super) fn note_memory_refusal(&self, state_bytes: u64) {
+    pub(crate) fn note_memory_refusal(&self, state_bytes: u64) {
         let policy = self.table().meta().eviction();
         let refusal = MemoryRefusal { at: Instant::now(), state_bytes, policy };
         *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
     }
 
-    pub(super) fn memory_refusal(&self) -> Option<MemoryRefusal> {
+    pub(crate) fn memory_refusal(&self) -> Option<MemoryRefusal> {
         *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn own_addresses(&self) -> Addresses {
+    pub(crate) fn own_addresses(&self) -> Addresses {
         Addresses {
             peer: self.config.peer_advertise.0.clone(),
             http: self.config.http_advertise.clone(),
@@ -111,12 +111,12 @@ impl Context {
     }
 
     /// Returns the nodes of a group's other replicas, in order of preference.
-    pub(super) fn other_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
+    pub(crate) fn other_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
         let me = self.me();
         replicas.iter().map(|replica| replica.node()).filter(|node| *node != me).collect()
     }
 
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &self,
         address: &Address,
         kind: Kind,
@@ -132,7 +132,7 @@ impl Context {
     }
 
     /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: stopping.
-    pub(super) async fn run_to_completion<T: Send + 'static>(
+    pub(crate) async fn run_to_completion<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {

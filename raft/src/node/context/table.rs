@@ -6,10 +6,10 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use crate::command::meta::ShardRecord;
-use crate::limits;
-use crate::state::meta::Meta;
-use crate::types::{Epoch, GroupId, ReplicaId, ShardId, Slot};
+use steadfast_codec::limits;
+use steadfast_codec::types::{Epoch, GroupId, ReplicaId, ShardId, Slot};
+use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::machine::meta::Meta;
 
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
@@ -73,12 +73,13 @@ impl RoutingTable {
 #[cfg(test)]
 mod tests {
 
+    use steadfast_codec::types::{ClusterId, LogTime, NodeId};
+    use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand};
+    use steadfast_state::entry::{Command, Entry};
+    use steadfast_state::machine::State;
+
     use super::*;
-    use crate::command::meta::{Addresses, Bootstrap, MetaCommand};
-    use crate::command::{Command, Entry};
-    use crate::node::placement;
-    use crate::state::State;
-    use crate::types::{ClusterId, LogTime, NodeId};
+    use crate::cluster::placement;
 
     fn table(shards: u32) -> RoutingTable {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::runtime::{self, Task, watch};
+use crate::sys::runtime::{self, Task, watch};
 
 /// The background tasks of a node, and whether it is stopping or has failed.
 #[derive(Default)]

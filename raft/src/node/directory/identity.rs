@@ -28,15 +28,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rand::{Rng, RngExt};
+use steadfast_codec::types::{Boot, ClusterId, DirectoryId, NodeId, Release};
+use steadfast_codec::{DecodeError, Encode, Format, MILLIS32, Source};
 
 use super::record::{Record, RecordError};
-use crate::codec::{DecodeError, Encode, Format, MILLIS32, Source};
-use crate::disk::{Disk, is_passing};
 use crate::node::own_release;
+use crate::sys::disk::{Disk, is_passing};
 use crate::transport::boots::Boots;
 use crate::transport::bootstrap::Claim;
 use crate::transport::handshake::Member;
-use crate::types::{Boot, ClusterId, DirectoryId, NodeId, Release};
 
 const RECORD: Record = Record { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of a directory that the first release can read.
@@ -275,8 +275,8 @@ mod tests {
     use rand::rngs::StdRng;
 
     use super::*;
-    use crate::disk::SimDisk;
-    use crate::net::Address;
+    use crate::sys::disk::SimDisk;
+    use crate::sys::net::Address;
     use crate::transport::boots::{Found, Start};
 
     const DIRECTORY: &str = "/data";

@@ -20,23 +20,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rand::Rng;
+use steadfast_codec::types::{ClusterId, NodeId, Release, Sequence};
 
 use self::identity::{ClaimError, Claimed, Identity, Opened};
 use self::peer_memory::PeerMemory;
 use super::{BUILD, NodeConfig, Seams, StartError};
-use crate::clock::Clock;
-use crate::disk::{Disk, DiskFile, Space, is_passing};
-use crate::net::Address;
+use crate::sys::clock::Clock;
+use crate::sys::disk::{Disk, DiskFile, Space, is_passing};
+use crate::sys::net::Address;
 use crate::transport::bootstrap::Claim;
 use crate::transport::exchange::Exchange;
 use crate::transport::handshake::{Member, PeerInfo};
 use crate::transport::refusal::Refusal;
-use crate::types::{ClusterId, NodeId, Release, Sequence};
 use crate::wal::{self, Place, Start, Wal, WalConfig, Writer};
 
 pub mod identity;
 pub mod peer_memory;
-pub(super) mod record;
+pub(crate) mod record;
 mod reserve;
 pub mod stopped;
 
@@ -44,7 +44,7 @@ pub mod stopped;
 const MEMORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
@@ -66,7 +66,7 @@ pub(super) struct Directory {
 }
 
 /// Opens the directory for this process alone. It waits for the disk, and reads the whole log.
-pub(super) fn open(
+pub(crate) fn open(
     config: &NodeConfig,
     seams: &Seams,
     mut random: impl Rng,
@@ -184,23 +184,23 @@ fn unusable(path: &Path, what: &str, error: &io::Error) -> StartError {
 
 impl Directory {
     /// Returns the node's place in a cluster, if it has one.
-    pub(super) fn member(&self) -> Option<Member> {
+    pub(crate) fn member(&self) -> Option<Member> {
         self.identity().member()
     }
 
     /// Returns the node's id, or 0 while it belongs to no cluster.
-    pub(super) fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         NodeId(self.node.load(Ordering::Acquire))
     }
 
     /// Returns the claim that the node holds, if any.
-    pub(super) fn claimed(&self) -> Option<Claim> {
+    pub(crate) fn claimed(&self) -> Option<Claim> {
         self.identity().claimed().cloned()
     }
 
     /// Takes a claim, durably. Peers remembered under a released claim are forgotten first: their
     /// ids now mean other nodes.
-    pub(super) async fn claim(self: &Arc<Self>, claim: Claim) -> Result<Claimed, ClaimError> {
+    pub(crate) async fn claim(self: &Arc<Self>, claim: Claim) -> Result<Claimed, ClaimError> {
         let claiming = self.write(move |directory| {
             if directory.claimed().is_none() {
                 directory.memory().forget_all();
@@ -212,7 +212,7 @@ impl Directory {
     }
 
     /// Forgets a claim, durably, if no Raft state was made under it.
-    pub(super) async fn release(self: &Arc<Self>, cluster: ClusterId) -> Result<(), ClaimError> {
+    pub(crate) async fn release(self: &Arc<Self>, cluster: ClusterId) -> Result<(), ClaimError> {
         let releasing = self.write(move |directory| {
             directory.change_identity(|identity| identity.release(cluster))
         });
@@ -220,19 +220,19 @@ impl Directory {
     }
 
     /// Notes, durably, that no release before `needed` can read what the directory will hold.
-    pub(super) async fn need(self: &Arc<Self>, needed: Release) -> io::Result<()> {
+    pub(crate) async fn need(self: &Arc<Self>, needed: Release) -> io::Result<()> {
         let noting =
             move |directory: &Self| directory.change_identity(|identity| identity.need(needed));
         self.write(noting).await
     }
 
     /// Returns the longest lease that a leader may hold from this or an earlier start.
-    pub(super) fn lease(&self) -> Duration {
+    pub(crate) fn lease(&self) -> Duration {
         self.identity().lease()
     }
 
     /// Forgets earlier starts' leases once they have expired. A full disk only delays that.
-    pub(super) async fn outlive_leases(self: &Arc<Self>) -> io::Result<()> {
+    pub(crate) async fn outlive_leases(self: &Arc<Self>) -> io::Result<()> {
         tokio::time::sleep(self.lease()).await;
         let forgetting = self.write(|directory| {
             let lease = directory.lease;
@@ -241,12 +241,12 @@ impl Directory {
         forgetting.await.or_else(unless_passing)
     }
 
-    pub(super) fn wal(&self) -> &Wal {
+    pub(crate) fn wal(&self) -> &Wal {
         &self.wal
     }
 
     /// Returns whether any replica here has voted or holds any log.
-    pub(super) fn has_raft_state(&self) -> bool {
+    pub(crate) fn has_raft_state(&self) -> bool {
         let wal = self.wal();
         wal.groups().into_iter().any(|group| {
             let state = wal.group(group).state();
@@ -255,7 +255,7 @@ impl Directory {
     }
 
     /// Returns this node's part of a handshake.
-    pub(super) fn present(&self) -> PeerInfo {
+    pub(crate) fn present(&self) -> PeerInfo {
         let identity = self.identity();
         PeerInfo {
             member: identity.member(),
@@ -272,7 +272,7 @@ impl Directory {
     }
 
     /// Checks a peer's handshake, and remembers the peer if it passes.
-    pub(super) fn accept(&self, presented: &PeerInfo) -> Result<(), Refusal> {
+    pub(crate) fn accept(&self, presented: &PeerInfo) -> Result<(), Refusal> {
         let mut memory = self.memory();
         memory.judge(presented)?;
         memory.learn(presented);
@@ -280,13 +280,13 @@ impl Directory {
     }
 
     /// Returns the room on the disk, as the log's writer last saw it.
-    pub(super) fn space(&self) -> Space {
+    pub(crate) fn space(&self) -> Space {
         let counts = self.wal.counts();
         Space { free_bytes: counts.disk_free_bytes, total_bytes: counts.disk_total_bytes }
     }
 
     /// Makes this node's part of an exchange, but for what concerns its disk and its replicas.
-    pub(super) fn exchange(&self) -> Exchange {
+    pub(crate) fn exchange(&self) -> Exchange {
         let identity = self.identity();
         Exchange {
             hash: identity.boots().hash(),
@@ -298,23 +298,23 @@ impl Directory {
     }
 
     /// Remembers a peer's part of an exchange, or says why the peer must not go on.
-    pub(super) fn hear(&self, node: NodeId, exchange: &Exchange) -> Result<(), Refusal> {
+    pub(crate) fn hear(&self, node: NodeId, exchange: &Exchange) -> Result<(), Refusal> {
         self.memory().hear(node, exchange)
     }
 
     /// Remembers that a peer lost what it had answered for.
-    pub(super) fn condemn(&self, node: NodeId) {
+    pub(crate) fn condemn(&self, node: NodeId) {
         self.memory().condemn(node);
     }
 
     /// Forgets peers that have left the cluster.
-    pub(super) fn forget(&self, has_left: impl Fn(NodeId) -> bool) {
+    pub(crate) fn forget(&self, has_left: impl Fn(NodeId) -> bool) {
         self.memory().forget(has_left);
     }
 
     /// Saves the memory of peers each second, until that fails. A full disk is no failure: the old
     /// file is intact, and the node must still read, vote and hand over.
-    pub(super) async fn keep_memory(self: &Arc<Self>) -> io::Error {
+    pub(crate) async fn keep_memory(self: &Arc<Self>) -> io::Error {
         loop {
             // Other processes may fill the disk.
             self.wal.measure();
@@ -326,7 +326,7 @@ impl Directory {
     }
 
     /// Saves what changed of the memory. What could not be saved is tried again.
-    pub(super) async fn save_memory(self: &Arc<Self>) -> io::Result<()> {
+    pub(crate) async fn save_memory(self: &Arc<Self>) -> io::Result<()> {
         self.write(Self::write_memory).await
     }
 
@@ -340,12 +340,12 @@ impl Directory {
     }
 
     /// Reserves `bytes` for the next start, or as many as fit. Returns whether all do.
-    pub(super) async fn reserve(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
+    pub(crate) async fn reserve(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
         self.write(move |directory| reserve::grow(&*directory.disk, &directory.path, bytes)).await
     }
 
     /// Runs disk I/O off the runtime, in order, and to completion even if the caller is cancelled.
-    pub(super) async fn write<T, E, F>(self: &Arc<Self>, work: F) -> Result<T, E>
+    pub(crate) async fn write<T, E, F>(self: &Arc<Self>, work: F) -> Result<T, E>
     where
         F: FnOnce(&Self) -> Result<T, E> + Send + 'static,
         T: Send + 'static,
@@ -361,7 +361,7 @@ impl Directory {
         self.disk.thread().run(working).await
     }
 
-    pub(super) fn place(&self) -> (&dyn Disk, &Path) {
+    pub(crate) fn place(&self) -> (&dyn Disk, &Path) {
         (&*self.disk, &self.path)
     }
 

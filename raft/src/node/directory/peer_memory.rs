@@ -20,16 +20,16 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use steadfast_codec::types::{Boot, DirectoryId, NodeId, Sequence};
+use steadfast_codec::{Decode, DecodeError, Encode, layout};
 
 use super::record::{Record, RecordError};
-use crate::codec::{Decode, DecodeError, Encode, layout};
-use crate::disk::Disk;
 use crate::mutant::Mutant;
+use crate::sys::disk::Disk;
 use crate::transport::boots::{Found, Start};
 use crate::transport::exchange::Exchange;
 use crate::transport::handshake::PeerInfo;
 use crate::transport::refusal::{Code, Refusal};
-use crate::types::{Boot, DirectoryId, NodeId, Sequence};
 
 const RECORD: Record = Record { name: "memory", magic: *b"stdf-mem", version: 1 };
 const ADVICE: &str = "move it away to start without the saved peer state, but only while all \
@@ -217,13 +217,13 @@ fn decode(body: Bytes) -> Result<BTreeMap<NodeId, PeerRecord>, DecodeError> {
 mod tests {
     use std::time::Duration;
 
-    use crate::disk::SimDisk;
-    use crate::net::Address;
-    use crate::transport::boots::Boots;
-    use crate::transport::handshake::Member;
-    use crate::types::ClusterId;
+    use steadfast_codec::types::ClusterId;
 
     use super::*;
+    use crate::sys::disk::SimDisk;
+    use crate::sys::net::Address;
+    use crate::transport::boots::Boots;
+    use crate::transport::handshake::Member;
 
     const NODE: NodeId = NodeId(2);
 

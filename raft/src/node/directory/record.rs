@@ -8,11 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use steadfast_codec::types::Release;
+use steadfast_codec::{Decode, DecodeError, Envelope, Sink, limits};
 
-use crate::codec::{Decode, DecodeError, Envelope, Sink};
-use crate::disk::{Disk, is_short};
-use crate::limits;
-use crate::types::Release;
+use crate::sys::disk::{Disk, is_short};
 
 /// Bytes of a file with an empty body.
 const BYTES_MIN: usize = 18;
@@ -129,7 +128,7 @@ impl Record {
     }
 
     /// Replaces the file. Once this returns the new bytes are durable. An error that passes
-    /// ([`crate::disk::is_passing`]) has changed nothing; after any other either may be there, so the
+    /// ([`crate::sys::disk::is_passing`]) has changed nothing; after any other either may be there, so the
     /// node must stop.
     pub(crate) fn replace(self, disk: &dyn Disk, directory: &Path, body: &[u8]) -> io::Result<()> {
         let path = directory.join(self.name);

@@ -10,7 +10,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::disk::{Disk, is_full, is_passing};
+use crate::sys::disk::{Disk, is_full, is_passing};
 
 const NAME: &str = "reserve";
 /// What stays reserved while the replicas are opened.
@@ -60,7 +60,7 @@ fn allocate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::SimDisk;
+    use crate::sys::disk::SimDisk;
 
     #[test]
     fn reserve_takes_what_is_left_of_a_full_disk() {

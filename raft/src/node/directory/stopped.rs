@@ -6,14 +6,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use steadfast_codec::types::{GroupId, LogPosition, ShardId};
+
 use super::identity::{self, Opened};
 use super::{refused, unusable};
-use crate::disk::{Disk, DiskFile, ProtectedDisk};
 use crate::node::StartError;
-use crate::shard::snapshots::Stored;
+use crate::replica::snapshots::Stored;
 use crate::snapshot::SledSnapshots;
+use crate::sys::disk::{Disk, DiskFile, ProtectedDisk};
 use crate::transport::handshake::Member;
-use crate::types::{GroupId, LogPosition, ShardId};
 use crate::wal::StoredLog;
 
 /// The data directory of a node that does not run.

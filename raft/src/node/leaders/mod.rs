@@ -20,19 +20,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, NodeId, ShardId, Term};
+use steadfast_state::entry::meta::ShardRecord;
+use steadfast_state::machine::meta::NodePhase;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::policy::{Led, NodeView, ShardView, Transfer, View};
 use super::context::Context;
 use super::replicas::Replicas;
-use crate::command::meta::ShardRecord;
-use crate::limits;
-use crate::shard::Shard;
-use crate::shard::leadership::TransferFailure;
-use crate::state::meta::NodePhase;
+use crate::replica::Shard;
+use crate::replica::election::leadership::TransferFailure;
 use crate::transport::exchange::{Eligibility, LeaderTransfer, TransferCause};
-use crate::types::{GroupId, NodeId, ShardId, Term};
 
 mod policy;
 pub mod transfer;
@@ -46,7 +46,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Decides which shards this node should lead, and moves leadership.
-pub(super) struct Leaders {
+pub(crate) struct Leaders {
     ctx: Arc<Context>,
     replicas: Arc<Replicas>,
     known: Mutex<Known>,
@@ -74,29 +74,29 @@ impl Known {
 }
 
 impl Leaders {
-    pub(super) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>) -> Self {
+    pub(crate) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>) -> Self {
         Self { ctx, replicas, known: Mutex::default(), full: Notify::new() }
     }
 
     /// Triggers an immediate handover, because the disk is full.
-    pub(super) fn notify_disk_full(&self) {
+    pub(crate) fn notify_disk_full(&self) {
         self.full.notify_one();
     }
 
     /// Records a peer's eligibility and the transfers that it knows of.
-    pub(super) fn hear(&self, node: NodeId, standing: Eligibility, moves: &[LeaderTransfer]) {
+    pub(crate) fn hear(&self, node: NodeId, standing: Eligibility, moves: &[LeaderTransfer]) {
         let mut known = self.known();
         known.standing.insert(node, standing);
         known.moves.hear(moves, Instant::now());
     }
 
     /// Whether a peer has said that its disk is full.
-    pub(super) fn is_full(&self, node: NodeId) -> bool {
+    pub(crate) fn is_full(&self, node: NodeId) -> bool {
         self.known().standing.get(&node) == Some(&Eligibility::DiskFull)
     }
 
     /// Returns the transfers that peers are told of.
-    pub(super) fn tell(&self) -> Vec<LeaderTransfer> {
+    pub(crate) fn tell(&self) -> Vec<LeaderTransfer> {
         self.known().moves.tell(Instant::now())
     }
 
@@ -105,7 +105,7 @@ impl Leaders {
     }
 
     /// Whether this node can be asked to lead.
-    pub(super) fn eligibility(&self) -> Eligibility {
+    pub(crate) fn eligibility(&self) -> Eligibility {
         if self.ctx.tasks.is_stopping() || self.is_drained() {
             return Eligibility::Draining;
         }
@@ -123,7 +123,7 @@ impl Leaders {
     }
 
     /// Moves the shards led here to their preferred leaders, until the node stops.
-    pub(super) async fn balance(&self) {
+    pub(crate) async fn balance(&self) {
         loop {
             drop(timeout(limits::LEADER_LOOK_INTERVAL, self.full.notified()).await);
             // A stopping node hands over in `Node::hand_over`.
@@ -141,7 +141,7 @@ impl Leaders {
     }
 
     /// Hands over all shards led here, until `deadline`. Returns whether none is left.
-    pub(super) async fn hand_over_all(&self, deadline: Instant) -> bool {
+    pub(crate) async fn hand_over_all(&self, deadline: Instant) -> bool {
         loop {
             let mut given = BTreeMap::new();
             let mut attempts = Vec::new();
@@ -166,7 +166,7 @@ impl Leaders {
     }
 
     /// Notes that the process of a peer seems to be gone.
-    pub(super) fn peer_lost(&self, node: NodeId) {
+    pub(crate) fn peer_lost(&self, node: NodeId) {
         for shard in self.replicas.all() {
             if shard.leadership().leader.is_some_and(|leader| leader.node() == node) {
                 shard.leader_lost();

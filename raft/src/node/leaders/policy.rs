@@ -27,9 +27,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::limits;
+use steadfast_codec::limits;
+use steadfast_codec::types::{NodeId, ShardId};
+
 use crate::transport::exchange::Eligibility;
-use crate::types::{NodeId, ShardId};
 
 /// What a node knows when it decides.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,16 +13,16 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use steadfast_codec::types::{GroupId, NodeId, ShardId};
+use steadfast_codec::{Decode, DecodeError, Encode, Format, LIST32, NODE_OR_ZERO, Source, limits};
 use tokio::time::{Instant, timeout_at};
 
 use super::Leaders;
-use crate::codec::{Decode, DecodeError, Encode, Format, LIST32, NODE_OR_ZERO, Source};
-use crate::limits;
-use crate::node::{Node, elapsed_ms, join_ids};
-use crate::shard::leadership::TransferFailure;
+use crate::node::{elapsed_ms, join_ids};
+use crate::replica::election::leadership::TransferFailure;
+use crate::service::Node;
 use crate::transport::exchange::{Eligibility, TransferCause};
 use crate::transport::frame::{Kind, Reason, Refused};
-use crate::types::{GroupId, NodeId, ShardId};
 
 const VERSION: u8 = 1;
 /// Longest pause before a leader is looked for again.
@@ -113,7 +113,7 @@ pub enum Refusal {
 
 /// A node's answer to a forwarded transfer request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Verdict {
+pub(crate) enum Verdict {
     /// The node leads.
     Done,
     /// The shard is not led here, or not surely.
@@ -182,7 +182,7 @@ impl Leaders {
     }
 
     /// Serves a forwarded transfer request, without forwarding it again.
-    pub(in crate::node) async fn handle_transfer(
+    pub(crate) async fn handle_transfer(
         &self,
         group: GroupId,
         body: Bytes,
@@ -194,7 +194,7 @@ impl Leaders {
     }
 
     async fn transfer_here(&self, group: GroupId, to: NodeId, deadline: Instant) -> Verdict {
-        let Some(shard) = self.replicas.of_group(group).filter(crate::shard::Shard::leads) else {
+        let Some(shard) = self.replicas.of_group(group).filter(crate::replica::Shard::leads) else {
             return Verdict::NotHere;
         };
         if let Some(refusal) = self.why_ineligible(to) {

@@ -28,11 +28,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use steadfast_codec::types::{GroupId, ReplicaId};
+use steadfast_codec::{Decode, Encode, layout};
+
 use super::Replicas;
-use crate::codec::{Decode, Encode, layout};
-use crate::disk::Disk;
 use crate::node::directory::record::{Record, RecordError};
-use crate::types::{GroupId, ReplicaId};
+use crate::sys::disk::Disk;
 
 const RECORD: Record = Record { name: "holdings", magic: *b"stdf-hld", version: 1 };
 const ADVICE: &str =
@@ -196,9 +197,10 @@ impl Replicas {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_codec::types::{NodeId, ShardId};
+
     use super::*;
-    use crate::disk::SimDisk;
-    use crate::types::{NodeId, ShardId};
+    use crate::sys::disk::SimDisk;
 
     #[test]
     fn a_replica_opens_its_own_log_alone_and_never_once_it_is_over() {

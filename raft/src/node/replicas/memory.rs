@@ -1,19 +1,18 @@
 //! The memory limit. The cluster chooses the eviction policy, each node says how much must go, and
-//! each shard's leader evicts. See [`crate::shard::eviction`].
+//! each shard's leader evicts. See [`crate::replica::write::eviction`].
 
 use bytes::Bytes;
+use steadfast_codec::types::{GroupId, NodeId, ShardId};
+use steadfast_codec::{Decode, Encode, limits};
+use steadfast_state::entry::Command;
+use steadfast_state::entry::eviction::Policy;
+use steadfast_state::machine::State;
 
 use super::Replicas;
-use crate::codec::{Decode, Encode};
-use crate::command::Command;
-use crate::command::eviction::Policy;
-use crate::limits;
 use crate::node::api::Refusal;
-use crate::shard::Shard;
-use crate::shard::capacity::Budget;
-use crate::state::State;
+use crate::replica::Shard;
+use crate::replica::write::capacity::Budget;
 use crate::transport::frame::{Kind, Refused};
-use crate::types::{GroupId, NodeId, ShardId};
 
 /// The fraction, as a divisor, by which a node may exceed its limit while remote leaders evict.
 const OVER_PART: u64 = 8;

@@ -1,5 +1,5 @@
 //! The replicas on this node. [`Replicas`] owns them and their shared resources. Other parts look
-//! them up here; only [`super::membership`] opens and closes them.
+//! them up here; only [`crate::cluster::membership`] opens and closes them.
 //!
 //! Two replicas on one log would vote twice, so each group has a single opener: the holder of the
 //! join lock for the meta shard, and the task that follows the map for all others.
@@ -9,29 +9,29 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
 use super::api::Refusal;
 use super::context::Context;
 use super::within;
-use crate::limits;
-use crate::shard::capacity::Capacity;
-use crate::shard::compaction::SnapshotQueue;
-use crate::shard::log_time::Samples;
-use crate::shard::network::Network;
-use crate::shard::pacer::Pacer;
-use crate::shard::snapshots::{Found, OpenError, ShardSnapshots};
-use crate::shard::time::ShardTime;
-use crate::shard::{Parts, Shard, ShardError, fetch};
+use crate::replica::log_time::Samples;
+use crate::replica::network::Network;
+use crate::replica::snapshots::compaction::SnapshotQueue;
+use crate::replica::snapshots::{Found, OpenError, ShardSnapshots, fetch};
+use crate::replica::time::ShardTime;
+use crate::replica::write::capacity::Capacity;
+use crate::replica::write::pacer::Pacer;
+use crate::replica::{Parts, Shard, ShardError};
 use crate::transport::bootstrap::Claim;
-use crate::types::{GroupId, NodeId, ReplicaId, ShardId};
 
 mod log_owners;
 mod memory;
 pub mod snapshot;
 
-pub(super) use log_owners::LogOwners;
+pub(crate) use log_owners::LogOwners;
 
 /// Time until peers are asked again for a snapshot.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// Why a replica is not open.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NotOpen {
+pub(crate) enum NotOpen {
     #[error(transparent)]
     Storage(#[from] OpenError),
     /// The log here is of a later replica of this node than the map has: a newer map will say so.
@@ -58,16 +58,16 @@ pub(super) enum NotOpen {
 
 /// A replica that this node should have.
 #[derive(Clone, Debug)]
-pub(super) struct Assignment {
-    pub(super) group: GroupId,
-    pub(super) me: ReplicaId,
+pub(crate) struct Assignment {
+    pub(crate) group: GroupId,
+    pub(crate) me: ReplicaId,
     /// All replicas of the group.
-    pub(super) replicas: Vec<ReplicaId>,
+    pub(crate) replicas: Vec<ReplicaId>,
 }
 
 impl Assignment {
     /// Returns this node's place in the meta shard of the cluster that it was claimed for.
-    pub(super) fn in_meta(claim: &Claim) -> Self {
+    pub(crate) fn in_meta(claim: &Claim) -> Self {
         Self {
             group: GroupId::first(ShardId::META),
             me: ReplicaId::in_meta(claim.node),
@@ -77,7 +77,7 @@ impl Assignment {
 }
 
 /// The replicas on this node, and the resources that they share.
-pub(super) struct Replicas {
+pub(crate) struct Replicas {
     ctx: Arc<Context>,
     shards: RwLock<BTreeMap<ShardId, Shard>>,
     /// Why replicas that should be here are not open.
@@ -95,7 +95,7 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    pub(super) fn new(ctx: Arc<Context>, log_owners: LogOwners) -> Self {
+    pub(crate) fn new(ctx: Arc<Context>, log_owners: LogOwners) -> Self {
         Self {
             shards: RwLock::default(),
             absent: Mutex::default(),
@@ -110,29 +110,29 @@ impl Replicas {
         }
     }
 
-    pub(super) fn get(&self, shard: ShardId) -> Option<Shard> {
+    pub(crate) fn get(&self, shard: ShardId) -> Option<Shard> {
         self.shards.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
     }
 
-    pub(super) fn of_group(&self, group: GroupId) -> Option<Shard> {
+    pub(crate) fn of_group(&self, group: GroupId) -> Option<Shard> {
         self.get(group.shard).filter(|shard| shard.group() == group)
     }
 
-    pub(super) fn all(&self) -> Vec<Shard> {
+    pub(crate) fn all(&self) -> Vec<Shard> {
         self.shards.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
     /// Returns the shards whose replicas should be here and are not open.
-    pub(super) fn absent_shards(&self) -> Vec<ShardId> {
+    pub(crate) fn absent_shards(&self) -> Vec<ShardId> {
         self.absent().keys().copied().collect()
     }
 
-    pub(super) fn why_absent(&self, shard: ShardId) -> Option<String> {
+    pub(crate) fn why_absent(&self, shard: ShardId) -> Option<String> {
         self.absent().get(&shard).cloned()
     }
 
     /// Says why this node has no map to route by.
-    pub(super) fn no_replica(&self) -> Refusal {
+    pub(crate) fn no_replica(&self) -> Refusal {
         let shard = ShardId::META;
         if self.ctx.tasks.is_stopping() {
             return Refusal::Stopping { node: self.ctx.me() };
@@ -145,7 +145,7 @@ impl Replicas {
     }
 
     /// Returns the shards that hold keys, as far as the map is known.
-    pub(super) fn data_shards(&self) -> Result<Vec<ShardId>, Refusal> {
+    pub(crate) fn data_shards(&self) -> Result<Vec<ShardId>, Refusal> {
         let table = self.ctx.table();
         if !table.is_known() {
             return Err(self.no_replica());
@@ -155,23 +155,23 @@ impl Replicas {
     }
 
     /// Whether the replica leads and a quorum has confirmed that recently.
-    pub(super) fn is_confirmed(&self, shard: &Shard) -> bool {
+    pub(crate) fn is_confirmed(&self, shard: &Shard) -> bool {
         within(shard.confirmed_ms_ago(), 2 * self.ctx.config.settings.election_max)
     }
 
     /// Waits until a replica has reads to confirm.
-    pub(super) async fn reads_waiting(&self) {
+    pub(crate) async fn reads_waiting(&self) {
         self.reads_wait.notified().await;
     }
 
     /// Records a reading of a peer's wall clock.
-    pub(super) fn observe_clock(&self, node: NodeId, wall_ms: u64) {
+    pub(crate) fn observe_clock(&self, node: NodeId, wall_ms: u64) {
         let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         samples.observe(node, wall_ms, self.ctx.seams.clock.boottime());
     }
 
     /// Sends the heartbeats of all shards together, so that they take one write per peer.
-    pub(super) async fn send_heartbeats(&self) {
+    pub(crate) async fn send_heartbeats(&self) {
         let mut beat = tokio::time::interval(self.ctx.config.settings.heartbeat);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -181,7 +181,7 @@ impl Replicas {
     }
 
     /// Waits until the outcome of every local proposal is known, or until `deadline`.
-    pub(super) async fn settled(&self, deadline: Instant) {
+    pub(crate) async fn settled(&self, deadline: Instant) {
         let shards = self.all();
         let running = shards.iter().filter(|shard| shard.halted().is_none());
         if timeout_at(deadline, join_all(running.map(Shard::settled))).await.is_err() {
@@ -190,7 +190,7 @@ impl Replicas {
     }
 
     /// Stops all replicas. The meta shard goes first, and with it the task that opens the others.
-    pub(super) async fn stop_all(&self) {
+    pub(crate) async fn stop_all(&self) {
         let pop = || self.shards.write().unwrap_or_else(PoisonError::into_inner).pop_first();
         while let Some((_, shard)) = pop() {
             shard.stop().await;
@@ -199,7 +199,7 @@ impl Replicas {
 
     /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried while the map
     /// lists it here. `None`: it will not open.
-    pub(super) async fn open_or_repair(&self, assignment: &Assignment) -> Option<Shard> {
+    pub(crate) async fn open_or_repair(&self, assignment: &Assignment) -> Option<Shard> {
         let Assignment { group, me, .. } = *assignment;
         let mut pause = REOPEN_PAUSE_MIN;
         loop {
@@ -233,7 +233,7 @@ impl Replicas {
 
     /// Stops a replica. It stays listed until it has stopped, so that a cancelled call cannot let a
     /// second one open on the same log.
-    pub(super) async fn close(&self, shard: &Shard) {
+    pub(crate) async fn close(&self, shard: &Shard) {
         shard.stop().await;
         self.shards.write().unwrap_or_else(PoisonError::into_inner).remove(&shard.group().shard);
     }
@@ -249,7 +249,7 @@ impl Replicas {
     }
 
     /// Fetches a snapshot from whichever peer has one, then opens the replica.
-    pub(super) async fn repair(&self, assignment: &Assignment) -> Result<Shard, NotOpen> {
+    pub(crate) async fn repair(&self, assignment: &Assignment) -> Result<Shard, NotOpen> {
         let group = assignment.group;
         let log = self.ctx.directory.wal().group(group);
         let snapshots =
@@ -275,7 +275,7 @@ impl Replicas {
     }
 
     /// Opens a replica. `None`: its snapshots are gone.
-    pub(super) async fn open(&self, assignment: &Assignment) -> Result<Option<Shard>, NotOpen> {
+    pub(crate) async fn open(&self, assignment: &Assignment) -> Result<Option<Shard>, NotOpen> {
         let Assignment { group, me, .. } = *assignment;
         // A node keeps one replica of the meta shard for life.
         if group.shard == ShardId::META {
@@ -339,7 +339,7 @@ impl Replicas {
     }
 
     #[cfg(test)]
-    pub(super) fn queues(&self) -> (&SnapshotQueue, &Semaphore) {
+    pub(crate) fn queues(&self) -> (&SnapshotQueue, &Semaphore) {
         (&self.snapshot_queue, &self.long_reads)
     }
 }

@@ -1,10 +1,10 @@
 //! Snapshots and state hashes of local replicas, at an operator's request.
 
+use steadfast_codec::types::{LogPosition, ShardId};
 use tokio::time::{Instant, timeout_at};
 
-use crate::node::Node;
 use crate::node::api::ShardHash;
-use crate::types::{LogPosition, ShardId};
+use crate::service::Node;
 
 /// Why no snapshot is known to have been taken. The earlier ones stand as they were.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,14 +1,13 @@
 //! The only place that calls sled.
 
-use std::fmt;
 use std::fs::File;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use bytes::Bytes;
+use steadfast_codec::limits::SLED_CACHE_BYTES;
 
-use crate::limits::SLED_CACHE_BYTES;
 use crate::snapshot::ReadFailure;
 
 /// A sled database, with sled's panics turned into errors.

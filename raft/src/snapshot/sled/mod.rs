@@ -58,6 +58,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::{Bytes, BytesMut};
+use steadfast_codec::limits::SLED_ROW_BYTES;
+use steadfast_codec::types::{GroupId, LogPosition};
 
 use self::database::Database;
 use self::seal::Files;
@@ -67,10 +69,8 @@ use super::{
     Manifest, ReadFailure, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Tally, Thread,
     verify,
 };
-use crate::disk::{Disk, ProtectedDisk, RealDisk};
-use crate::limits::SLED_ROW_BYTES;
 use crate::mutant::Mutant;
-use crate::types::{GroupId, LogPosition};
+use crate::sys::disk::{Disk, ProtectedDisk, RealDisk};
 
 /// The key of the manifest. It sorts after all chunks.
 const MANIFEST: &[u8] = b"manifest";

@@ -13,13 +13,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use steadfast_codec::limits::SNAPSHOT_COPY_BYTES;
+use steadfast_codec::{Encode, Envelope, Source};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::codec::{Encode, Envelope, Source};
-use crate::disk::{Disk, DiskFile};
-use crate::limits::SNAPSHOT_COPY_BYTES;
 use crate::snapshot::ReadFailure;
 use crate::snapshot::folder::read_file;
+use crate::sys::disk::{Disk, DiskFile};
 
 /// The name of the file that holds the seal.
 pub(super) const SEAL: &str = "seal";

@@ -7,12 +7,12 @@ use std::process::{Command, Stdio};
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
+use steadfast_codec::limits::{CHUNK_BYTES, FREED_BYTES_MAX, SNAPSHOT_COPY_BYTES};
 
 use super::*;
-use crate::disk::{Disk, SimDisk};
-use crate::limits::{CHUNK_BYTES, FREED_BYTES_MAX, SNAPSHOT_COPY_BYTES};
 use crate::snapshot::tests::{GROUP, at, chunks, contents, damaged, publish, unreadable, whole};
 use crate::snapshot::verify;
+use crate::sys::disk::{Disk, SimDisk};
 
 /// Names the directory that the child of the kill test works in.
 const CHILD_ROOT: &str = "STEADFAST_TEST_SNAPSHOTS";

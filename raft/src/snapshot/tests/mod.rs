@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, RngExt, SeedableRng};
+use steadfast_codec::limits::CHUNK_BYTES;
+use steadfast_codec::types::{NodeId, ReplicaId, ShardId, Term};
 
 use super::manifest::ManifestError;
 use super::*;
-use crate::disk::{Disk, SimDisk};
-use crate::limits::CHUNK_BYTES;
-use crate::types::{NodeId, ReplicaId, ShardId, Term};
+use crate::sys::disk::{Disk, SimDisk};
 
 pub(super) const GROUP: GroupId = GroupId::first(ShardId(3));
 

@@ -2,6 +2,8 @@
 
 use ::bytes::BytesMut;
 use proptest::prelude::*;
+use steadfast_codec::types::{Boot, LogTime, ReplicaId, Role};
+use steadfast_codec::{Decode, Encode};
 
 use super::super::boots::{Found, Start};
 use super::super::bootstrap::{Claim, Release, Verdict};
@@ -11,8 +13,6 @@ use super::super::exchange::{
 use super::super::frame::Frame;
 use super::super::handshake::RefusalMessage;
 use super::*;
-use crate::codec::{Decode, Encode};
-use crate::types::{Boot, LogTime, ReplicaId, Role};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

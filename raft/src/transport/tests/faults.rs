@@ -2,9 +2,10 @@
 //!
 //! Nodes that changed their address.
 
+use steadfast_codec::types::Boot;
+
 use super::*;
 use crate::transport::exchange::{self, SeenAddress};
-use crate::types::Boot;
 
 fn refusal(code: Code) -> Refusal {
     Refusal::new(code, "for the test")

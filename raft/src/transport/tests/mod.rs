@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use steadfast_codec::types::{ClusterId, DirectoryId, Sequence, ShardId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -10,10 +11,9 @@ use super::handshake::{Hello, Member, Message, Purpose};
 use super::link::{NoAnswer, NotSent};
 use super::refusal::Code;
 use super::*;
-use crate::net::sim::Fabric;
-use crate::net::{Stream, TcpNet};
-use crate::runtime::with_seed;
-use crate::types::{ClusterId, DirectoryId, Sequence, ShardId};
+use crate::sys::net::sim::Fabric;
+use crate::sys::net::{Stream, TcpNet};
+use crate::sys::runtime::with_seed;
 
 mod bytes;
 mod faults;

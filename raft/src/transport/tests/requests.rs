@@ -8,11 +8,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
+use steadfast_codec::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
 use tokio::io::AsyncWrite;
 
 use super::super::frame::{Frame, HEAD_BYTES, Outgoing};
 use super::*;
-use crate::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
 
 #[tokio::test(start_paused = true)]
 async fn requests_arrive_in_order_and_answers_as_they_come() {

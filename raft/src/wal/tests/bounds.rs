@@ -1,10 +1,10 @@
 //! Memory and disk stay within their bounds, and what cannot be refused always finds room.
 
 use rustix::io::Errno;
+use steadfast_codec::limits;
 
 use super::*;
-use crate::disk::sim::Refused;
-use crate::limits;
+use crate::sys::disk::sim::Refused;
 
 /// Appends `bytes` to a group, if there is room, and lets it snapshot all of it twice.
 async fn append_and_purge(node: &Node, shard: u32, index: u64, bytes: usize) {

@@ -8,7 +8,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use rustix::io::Errno;
 
 use super::*;
-use crate::disk::sim::{Refused, Tearing};
+use crate::sys::disk::sim::{Refused, Tearing};
 
 /// What one group should hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -226,7 +226,7 @@ fn a_failed_sync_ends_the_log_and_calls_nobody_back() {
 #[test]
 fn the_thread_writes_to_a_real_disk() {
     let directory = tempfile::tempdir().expect("a directory");
-    let disk: Arc<dyn Disk> = Arc::new(crate::disk::RealDisk);
+    let disk: Arc<dyn Disk> = Arc::new(crate::sys::disk::RealDisk);
     for boot in 1..=3 {
         let start = if boot == 1 { Start::First } else { Start::Again };
         let directory = directory.path().join("log");

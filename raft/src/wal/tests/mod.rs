@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use steadfast_codec::types::{Boot, DirectoryId, GroupId, ReplicaId, Sequence, ShardId, Term};
 
 use super::*;
-use crate::disk::{Disk, SimDisk};
-use crate::runtime::{Task, spawn, with_seed};
-use crate::types::{Boot, DirectoryId, GroupId, ReplicaId, Sequence, ShardId, Term};
+use crate::sys::disk::{Disk, SimDisk};
+use crate::sys::runtime::{Task, spawn, with_seed};
 
 /// The directory of the log under test.
 const LOG: &str = "/log";

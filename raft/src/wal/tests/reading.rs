@@ -2,12 +2,12 @@
 
 use futures_util::poll;
 use rustix::io::Errno;
+use steadfast_codec::limits;
 
 use super::super::archive::{self, Batches};
 use super::super::record::{Record, find_entries};
 use super::*;
-use crate::disk::sim::Refused;
-use crate::limits;
+use crate::sys::disk::sim::Refused;
 
 /// A log that keeps two or three entries in memory.
 const FORGETFUL: WalConfig = WalConfig { segments_max: 100, memory_bytes_max: 9_000, ..SMALL };

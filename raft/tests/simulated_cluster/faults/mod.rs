@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use steadfast_raft::disk::sim::Tearing;
+use steadfast_raft::sys::disk::sim::Tearing;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;

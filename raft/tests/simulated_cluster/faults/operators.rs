@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rand::RngExt;
-use steadfast_raft::node::changes::ChangeRequest;
-use steadfast_raft::types::NodeId;
+use steadfast_codec::types::NodeId;
+use steadfast_raft::cluster::membership::changes::ChangeRequest;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Faults;

@@ -9,12 +9,12 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
-use steadfast_raft::command::call::{Call, Output};
-use steadfast_raft::data::number::float;
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Revision, TtlMs, Value};
 use steadfast_raft::node::api::{Kind, RequestError};
-use steadfast_raft::types::{Key, Revision, TtlMs, Value};
+use steadfast_raft::service::Node;
+use steadfast_state::commands::number::float;
+use steadfast_state::entry::call::{Call, Output};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 

@@ -15,11 +15,11 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_cli::api::bulk::{End, ImportAnswer, NDJSON};
 use steadfast_cli::api::problem::{Outcome, Problem, Retry, code};
-use steadfast_raft::command::{Command, Condition};
-use steadfast_raft::limits;
-use steadfast_raft::node::Node;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, NodeId};
 use steadfast_raft::node::api::{Refusal, RequestError, WriteResult};
-use steadfast_raft::types::{Key, NodeId};
+use steadfast_raft::service::Node;
+use steadfast_state::entry::{Command, Condition};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -506,7 +506,7 @@ mod tests {
     use axum::body::Body;
     use bytes::Bytes;
     use futures_util::stream;
-    use steadfast_raft::types::{TtlMs, Value};
+    use steadfast_codec::types::{TtlMs, Value};
 
     use super::lines::{Expiry, parse as parse_line};
     use super::*;

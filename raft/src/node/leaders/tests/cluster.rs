@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use openraft::raft::TransferLeaderRequest;
+use steadfast_codec::types::{Key, ShardId, Slot, Vote};
 use tokio::time::timeout;
 
 use super::transfer::{Refusal, TransferError};
 use super::*;
-use crate::net::sim::Fabric;
-use crate::node::tests::{Host, put, request, with_hosts};
-use crate::runtime;
-use crate::shard::rpc::messages;
-use crate::shard::types::{log_id, raft_vote};
+use crate::replica::rpc::messages;
+use crate::replica::types::{log_id, raft_vote};
+use crate::sys::net::sim::Fabric;
+use crate::sys::runtime;
+use crate::tests::{Host, put, request, with_hosts};
 use crate::transport::frame::Kind;
-use crate::types::{Key, ShardId, Slot, Vote};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const SHARD: ShardId = ShardId(1);

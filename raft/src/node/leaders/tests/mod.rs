@@ -1,10 +1,10 @@
 //! The policy case by case and under random faults, the memory of transfers, and the wire format.
 
 use bytes::Bytes;
+use steadfast_codec::types::ReplicaId;
 
 use self::transfer::{Refusal, Verdict};
 use super::*;
-use crate::types::ReplicaId;
 
 mod cluster;
 mod faults;

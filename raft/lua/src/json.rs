@@ -1,0 +1,365 @@
+//! `cjson`: JSON, as in Redis scripts.
+
+use std::rc::Rc;
+
+use mlua::{Lua, LuaString, Table, Value};
+
+use super::{Running, raised};
+
+/// Maximum table nesting: each level uses the thread's stack.
+const DEPTH_MAX: usize = 128;
+/// A sparse array may have this length, or twice its item count. Gaps are `null`.
+const SPARSE_PLACES: usize = 10;
+/// Bytes of a string that are written between checks of the limits.
+const PIECE_BYTES: usize = 4 << 10;
+
+pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
+    let library = lua.create_table()?;
+    let (writing, reading) = (Rc::clone(running), Rc::clone(running));
+    let encode = move |lua: &Lua, value: Value| {
+        let mut writer = Writer { lua, running: &writing, out: Vec::new() };
+        writer.put(&value, 0)?;
+        lua.create_string(writer.out)
+    };
+    let decode = move |lua: &Lua, text: LuaString| {
+        let text = text.as_bytes();
+        let mut reader = Reader { lua, running: &reading, text: &text, at: 0 };
+        let value = reader.value(0)?;
+        match reader.token() {
+            None => Ok(value),
+            Some(_) => Err(reader.unexpected("the end")),
+        }
+    };
+    library.set("encode", lua.create_function(encode)?)?;
+    library.set("decode", lua.create_function(decode)?)?;
+    library.set("null", Value::NULL)?;
+    Ok(library)
+}
+
+/// Writes JSON.
+struct Writer<'a> {
+    lua: &'a Lua,
+    running: &'a Running,
+    out: Vec<u8>,
+}
+
+impl Writer<'_> {
+    fn put(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        // A shared table is written once per reference.
+        self.running.check_limits(self.out.len())?;
+        match value {
+            Value::Nil => self.out.extend(b"null"),
+            value if value.is_null() => self.out.extend(b"null"),
+            Value::Boolean(flag) => self.out.extend(flag.to_string().bytes()),
+            Value::Integer(_) | Value::Number(_) => self.put_number(value)?,
+            Value::String(text) => self.put_text(&text.as_bytes())?,
+            Value::Table(_) if depth == DEPTH_MAX => {
+                let why = format!("Cannot serialise, excessive nesting ({})", depth + 1);
+                return Err(raised(self.lua, &why));
+            }
+            Value::Table(table) => match places(self.lua, table)? {
+                Some(places) => {
+                    self.out.push(b'[');
+                    for place in 1..=places {
+                        self.put_comma(1 < place);
+                        self.put(&table.raw_get(place)?, depth + 1)?;
+                    }
+                    self.out.push(b']');
+                }
+                None => self.put_object(table, depth + 1)?,
+            },
+            other => {
+                let why = format!("Cannot serialise {}: type not supported", other.type_name());
+                return Err(raised(self.lua, &why));
+            }
+        }
+        Ok(())
+    }
+
+    fn put_object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+        self.out.push(b'{');
+        for (place, pair) in table.pairs::<Value, Value>().enumerate() {
+            let (name, value) = pair?;
+            self.put_comma(0 < place);
+            match &name {
+                Value::String(name) => self.put_text(&name.as_bytes())?,
+                Value::Integer(_) | Value::Number(_) => {
+                    self.out.push(b'"');
+                    self.put_number(&name)?;
+                    self.out.push(b'"');
+                }
+                _ => {
+                    let why = "Cannot serialise table: table key must be a number or string";
+                    return Err(raised(self.lua, why));
+                }
+            }
+            self.out.push(b':');
+            self.put(&value, depth)?;
+        }
+        self.out.push(b'}');
+        Ok(())
+    }
+
+    fn put_comma(&mut self, is_wanted: bool) {
+        self.out.extend(is_wanted.then_some(b','));
+    }
+
+    /// Writes a number as Lua does: with 14 digits.
+    fn put_number(&mut self, value: &Value) -> mlua::Result<()> {
+        if super::value::number(value).is_none_or(|number| !number.is_finite()) {
+            let why = "Cannot serialise number: must not be NaN or Inf";
+            return Err(raised(self.lua, why));
+        }
+        let text = self.lua.coerce_string(value.clone())?;
+        self.out.extend(text.iter().flat_map(|text| text.as_bytes().to_vec()));
+        Ok(())
+    }
+
+    fn put_text(&mut self, text: &[u8]) -> mlua::Result<()> {
+        self.out.push(b'"');
+        // Escapes make a string up to six times as long.
+        for piece in text.chunks(PIECE_BYTES) {
+            self.put_escaped(piece);
+            self.running.check_limits(self.out.len())?;
+        }
+        self.out.push(b'"');
+        Ok(())
+    }
+
+    fn put_escaped(&mut self, text: &[u8]) {
+        for byte in text {
+            match byte {
+                b'"' | b'\\' | b'/' => self.out.extend([b'\\', *byte]),
+                8 => self.out.extend(b"\\b"),
+                b'\t' => self.out.extend(b"\\t"),
+                b'\n' => self.out.extend(b"\\n"),
+                12 => self.out.extend(b"\\f"),
+                b'\r' => self.out.extend(b"\\r"),
+                0..0x20 | 0x7f => self.out.extend(format!("\\u{byte:04x}").bytes()),
+                _ => self.out.push(*byte),
+            }
+        }
+    }
+}
+
+/// Returns a table's length, if it is an array.
+fn places(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
+    let (mut items, mut places) = (0_usize, 0);
+    for pair in table.pairs::<Value, Value>() {
+        match pair?.0.as_usize() {
+            Some(place) if 0 < place => {
+                items += 1;
+                places = places.max(place);
+            }
+            _ => return Ok(None),
+        }
+    }
+    if SPARSE_PLACES.max(items.saturating_mul(2)) < places {
+        return Err(raised(lua, "Cannot serialise table: excessively sparse array"));
+    }
+    Ok((0 < items).then_some(places))
+}
+
+/// Reads JSON.
+struct Reader<'a> {
+    lua: &'a Lua,
+    running: &'a Running,
+    text: &'a [u8],
+    at: usize,
+}
+
+impl Reader<'_> {
+    /// Peeks at the first byte of the next token.
+    fn token(&mut self) -> Option<u8> {
+        let rest = &self.text[self.at..];
+        let spaces = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
+        self.at += spaces.count();
+        self.text.get(self.at).copied()
+    }
+
+    fn unexpected(&mut self, wanted: &str) -> mlua::Error {
+        let found = match self.token() {
+            None => "T_END",
+            Some(b'{') => "T_OBJ_BEGIN",
+            Some(b'}') => "T_OBJ_END",
+            Some(b'[') => "T_ARR_BEGIN",
+            Some(b']') => "T_ARR_END",
+            Some(b'"') => "T_STRING",
+            Some(b':') => "T_COLON",
+            Some(b',') => "T_COMMA",
+            Some(b'0'..=b'9' | b'-') => "T_NUMBER",
+            Some(_) => "invalid token",
+        };
+        raised(
+            self.lua,
+            &format!("Expected {wanted} but found {found} at character {}", self.at + 1),
+        )
+    }
+
+    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+        self.running.check_limits(0)?;
+        match self.token() {
+            Some(b'{' | b'[') if depth == DEPTH_MAX => {
+                let why = format!("Found too many nested data structures ({})", depth + 1);
+                Err(raised(self.lua, &why))
+            }
+            Some(b'{') => self.object(depth + 1),
+            Some(b'[') => self.array(depth + 1),
+            Some(b'"') => Ok(Value::String(self.lua.create_string(self.string()?)?)),
+            Some(b'0'..=b'9' | b'-') => self.number(),
+            _ => {
+                let words = [
+                    ("null", Value::NULL),
+                    ("true", Value::Boolean(true)),
+                    ("false", Value::Boolean(false)),
+                ];
+                for (word, value) in words {
+                    if self.text[self.at..].starts_with(word.as_bytes()) {
+                        self.at += word.len();
+                        return Ok(value);
+                    }
+                }
+                Err(self.unexpected("value"))
+            }
+        }
+    }
+
+    fn array(&mut self, depth: usize) -> mlua::Result<Value> {
+        let table = self.lua.create_table()?;
+        self.at += 1;
+        if self.token() == Some(b']') {
+            self.at += 1;
+            return Ok(Value::Table(table));
+        }
+        for place in 1.. {
+            table.raw_seti(place, self.value(depth)?)?;
+            match self.token() {
+                Some(b',') => self.at += 1,
+                Some(b']') => break,
+                _ => return Err(self.unexpected("comma or array end")),
+            }
+        }
+        self.at += 1;
+        Ok(Value::Table(table))
+    }
+
+    fn object(&mut self, depth: usize) -> mlua::Result<Value> {
+        let table = self.lua.create_table()?;
+        self.at += 1;
+        if self.token() == Some(b'}') {
+            self.at += 1;
+            return Ok(Value::Table(table));
+        }
+        loop {
+            if self.token() != Some(b'"') {
+                return Err(self.unexpected("object key string"));
+            }
+            let name = self.lua.create_string(self.string()?)?;
+            if self.token() != Some(b':') {
+                return Err(self.unexpected("colon"));
+            }
+            self.at += 1;
+            table.raw_set(name, self.value(depth)?)?;
+            match self.token() {
+                Some(b',') => self.at += 1,
+                Some(b'}') => break,
+                _ => return Err(self.unexpected("comma or object end")),
+            }
+        }
+        self.at += 1;
+        Ok(Value::Table(table))
+    }
+
+    fn number(&mut self) -> mlua::Result<Value> {
+        let rest = &self.text[self.at..];
+        let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
+        let end = self.at + rest.iter().take_while(is_part).count();
+        let number =
+            str::from_utf8(&self.text[self.at..end]).ok().and_then(|text| text.parse().ok());
+        let Some(number) = number else { return Err(self.unexpected("value")) };
+        self.at = end;
+        Ok(Value::Number(number))
+    }
+
+    /// Reads a string that starts here.
+    fn string(&mut self) -> mlua::Result<Vec<u8>> {
+        let mut text = Vec::new();
+        self.at += 1;
+        loop {
+            let rest = &self.text[self.at..];
+            let plain =
+                rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)).count();
+            text.extend(&rest[..plain]);
+            self.at += plain;
+            match rest[plain..] {
+                [b'"', ..] => {
+                    self.at += 1;
+                    return Ok(text);
+                }
+                [b'\\', b'u', ..] => {
+                    let letter =
+                        self.escaped().ok_or_else(|| self.bad("invalid unicode escape code"))?;
+                    text.extend(letter.encode_utf8(&mut [0; 4]).bytes());
+                }
+                [b'\\', escape, ..] => {
+                    text.push(match escape {
+                        b'"' | b'\\' | b'/' => escape,
+                        b'b' => 8,
+                        b'f' => 12,
+                        b'n' => b'\n',
+                        b'r' => b'\r',
+                        b't' => b'\t',
+                        _ => return Err(self.bad("invalid escape code")),
+                    });
+                    self.at += 2;
+                }
+                _ => return Err(self.bad("unexpected end of string")),
+            }
+        }
+    }
+
+    fn bad(&self, what: &str) -> mlua::Error {
+        raised(self.lua, &format!("Expected value but found {what} at character {}", self.at + 1))
+    }
+
+    /// Reads `\u` and four digits, or a surrogate pair.
+    fn escaped(&mut self) -> Option<char> {
+        let unit = |at: usize| {
+            let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;
+            let are_digits = digits.iter().all(u8::is_ascii_hexdigit);
+            are_digits.then(|| u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok())?
+        };
+        let first = unit(self.at)?;
+        if !(0xd800..0xdc00).contains(&first) {
+            self.at += 6;
+            return char::from_u32(first);
+        }
+        let second = unit(self.at + 6).filter(|second| (0xdc00..0xe000).contains(second))?;
+        self.at += 12;
+        char::from_u32(0x1_0000 + ((first - 0xd800) << 10) + (second - 0xdc00))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use steadfast_codec::limits::SCRIPT_MEMORY_BYTES_MAX;
+
+    use super::super::{Budget, Interpreter};
+    use super::*;
+
+    #[test]
+    fn json_stops_within_a_string_at_the_memory_limit() {
+        let Interpreter { lua, running, .. } = &Interpreter::new().expect("Lua starts");
+        running.budget.set(Budget::new(Duration::from_secs(3_600)));
+        let text = Value::String(lua.create_string(vec![0_u8; 1 << 20]).expect("it fits"));
+        let as_name = lua.create_table().expect("it fits");
+        as_name.raw_set(text.clone(), true).expect("it fits");
+        for value in [text, Value::Table(as_name)] {
+            let mut writer = Writer { lua, running, out: vec![0; SCRIPT_MEMORY_BYTES_MAX - 100] };
+            assert!(matches!(writer.put(&value, 0), Err(mlua::Error::MemoryError(_))));
+            assert!(writer.out.len() < SCRIPT_MEMORY_BYTES_MAX + 6 * PIECE_BYTES);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Libraries of functions, as scripts: one that lists what a library registers, and one that calls a function of it.
+//!
+//! Both run the library's code first, so a function keeps no state between calls, on any leader. Their preamble
+//! replaces the `#!lua name=...` line, so errors have the right line numbers.
+
+use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::Value;
+use steadfast_state::commands::Failure;
+use steadfast_state::commands::script::{Script, Stage};
+use steadfast_state::entry::access::Rights;
+use steadfast_state::entry::call::{Batch, Output};
+use steadfast_state::entry::library::{Function, Library};
+use steadfast_state::keyspace::Keyspace;
+
+/// Collects what the code after it registers.
+const BEFORE: &str = "local _registered = {} \
+    rawset(redis, 'register_function', function(it, callback) \
+        if type(it) ~= 'table' then it = { function_name = it, callback = callback } end \
+        if type(it.callback) ~= 'function' then error('redis.register_function wants a callback', 2) end \
+        _registered[#_registered + 1] = it \
+    end); (function()";
+const LIST: &str = "local all = {} for at, it in ipairs(_registered) do \
+    all[at] = { it.function_name or '', it.description or '', unpack(it.flags or {}) } end return all";
+const FLAGS: [&str; 5] =
+    ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+
+/// Runs a library's code without any data, and returns its name and what it registers.
+pub fn load(code: &Bytes) -> Result<(String, Library), Failure> {
+    let (first_line, body) = split(code);
+    let first_line = String::from_utf8_lossy(first_line);
+    let name = match first_line.split_whitespace().collect::<Vec<_>>()[..] {
+        [engine, ref rest @ ..] if engine.eq_ignore_ascii_case("#!lua") => match rest {
+            [] => Err("ERR Library name was not given"),
+            [name] => name.strip_prefix("name=").ok_or("ERR Invalid metadata value given"),
+            _ => Err("ERR Invalid metadata value given"),
+        },
+        [engine, ..] if engine.starts_with("#!") => Err("ERR Engine not found"),
+        _ => Err("ERR Missing library metadata"),
+    }?;
+    check_name("Library", name)?;
+    super::check(body)?;
+    let text = &around(code, LIST);
+    let script =
+        Script { text, is_hash: false, only_reads: true, keys: &[], args: &[], operation: None };
+    let no_rights = Batch { script_rights: Some(Rights::default()), ..Batch::default() };
+    let (listed, _) = super::run(&script, Stage::new(Keyspace::default(), &no_rights));
+    let Output::List(listed) = listed? else { return Err("ERR No functions registered".into()) };
+    if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
+        return Err(if listed.is_empty() {
+            "ERR No functions registered"
+        } else {
+            "ERR Too many functions registered"
+        }
+        .into());
+    }
+    let functions: Vec<_> = listed.iter().map(function).collect::<Result<_, _>>()?;
+    let is_repeated = |at: usize| {
+        functions[..at].iter().any(|it| it.name.eq_ignore_ascii_case(&functions[at].name))
+    };
+    if (0..functions.len()).any(is_repeated) {
+        return Err("ERR Function already exists in the library".into());
+    }
+    let code =
+        Value::try_from(Bytes::copy_from_slice(code)).or(Err("ERR the library is too long"))?;
+    Ok((name.to_owned(), Library { code, functions }))
+}
+
+/// Returns the script that calls a function.
+pub fn caller(library: &Library, function: &Function) -> Bytes {
+    let call = format!(
+        "for _, it in ipairs(_registered) do if it.function_name == '{}' then return it.callback(KEYS, ARGV) end end \
+         error('the library did not register this function again', 0)",
+        function.name
+    );
+    around(library.code.as_bytes(), &call)
+}
+
+fn around(code: &[u8], then: &str) -> Bytes {
+    [BEFORE.as_bytes(), split(code).1, b"\nend)() ", then.as_bytes()].concat().into()
+}
+
+/// Returns the first line, and the rest from its line break on.
+fn split(code: &[u8]) -> (&[u8], &[u8]) {
+    code.split_at(code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len()))
+}
+
+fn function(listed: &Output) -> Result<Function, Failure> {
+    let text = |part: &Output| match part {
+        Output::Bytes(it) if it.len() <= limits::TEXT_BYTES_MAX => {
+            String::from_utf8(it.to_vec()).ok()
+        }
+        _ => None,
+    };
+    let texts: Option<Vec<_>> = match listed {
+        Output::List(parts) => parts.iter().map(text).collect(),
+        _ => None,
+    };
+    let Some([name, description, flags @ ..]) = texts.as_deref() else {
+        return Err("ERR name, description and flags of a function are texts of up to 1 KiB".into());
+    };
+    check_name("Function", name)?;
+    if FLAGS.len() < flags.len() || !flags.iter().all(|flag| FLAGS.contains(&flag.as_str())) {
+        return Err("ERR unknown flag given".into());
+    }
+    Ok(Function { name: name.clone(), description: description.clone(), flags: flags.to_vec() })
+}
+
+/// Names are interpolated into scripts, so they must contain nothing that Lua reads as code.
+fn check_name(of: &str, name: &str) -> Result<(), Failure> {
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_plain && (1..=limits::TEXT_BYTES_MAX).contains(&name.len()) {
+        return Ok(());
+    }
+    Err(Failure(format!(
+        "ERR {of} names can only contain letters, numbers, or underscores(_) and must be at least one character long"
+    ).into()))
+}

@@ -1,0 +1,109 @@
+//! Replica placement, as pure functions. [`place`] lays out a new cluster; the result goes into the
+//! map, so it may differ between releases. [`policy`] decides later moves, and [`plan`] previews
+//! them.
+//!
+//! ```text
+//!   3 nodes, 6 shards        first   second  third
+//!     s0 (meta)                1       2       3        node 1 dies:
+//!     s1                       2       3       1          s0 -> 2
+//!     s2                       3       2       1          s3 -> 3
+//!     s3                       1       3       2          s6 -> 2
+//! ```
+//!
+//! The first replica that is up should lead. Leading costs most, so leaders are spread: no node
+//! leads more than one shard above another, with all nodes up or any one down.
+//!
+//! - *First*: round robin.
+//! - *Second*: each shard of a node goes to the other node that would lead the fewest without it.
+//! - *The rest*: to the nodes with the fewest replicas. With few shards per node the counts can be
+//!   somewhat uneven; a test says by how much.
+//!
+//! The meta shard has a replica on every node (D8). A single node has one replica of each shard.
+
+use std::ops::RangeInclusive;
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot};
+use steadfast_state::entry::meta::{Phase, ShardRecord};
+
+pub mod plan;
+pub(crate) mod policy;
+
+/// The version of the first slot map.
+pub(crate) const FIRST_EPOCH: Epoch = Epoch(1);
+/// The counter of the first replicas of every node.
+pub(crate) const FIRST_COUNTER: u32 = 1;
+
+/// Places the meta shard and `shards` more, each with `replicas` replicas.
+///
+/// # Panics
+///
+/// If there are no nodes, fewer nodes than replicas, or a number is out of bounds.
+pub(crate) fn place(nodes: &[NodeId], shards: u32, replicas: usize) -> Vec<ShardRecord> {
+    assert!((1..=nodes.len()).contains(&replicas), "{replicas} replicas on {} nodes", nodes.len());
+    let slots = split_slots(shards);
+    let orders = orders(nodes.len(), 1 + shards as usize, replicas);
+    let record = |(order, shard): (Vec<usize>, u32)| ShardRecord {
+        group: GroupId::first(ShardId(shard)),
+        // The meta shard serves, or the map would not be there.
+        phase: if shard == ShardId::META.0 { Phase::Active } else { Phase::Creating },
+        replicas: order.iter().map(|&at| ReplicaId::new(nodes[at], FIRST_COUNTER)).collect(),
+        slots: match shard.checked_sub(1) {
+            None => Vec::new(),
+            Some(at) => vec![slots[at as usize].clone()],
+        },
+        epoch: FIRST_EPOCH,
+    };
+    orders.into_iter().zip(0..).map(record).collect()
+}
+
+/// Returns, for each shard, the nodes of its replicas in order of preference. Nodes are numbers
+/// below `nodes`; shard 0 is on all of them.
+fn orders(nodes: usize, shards: usize, replicas: usize) -> Vec<Vec<usize>> {
+    let first = |shard: usize| shard % nodes;
+    let mut leads = vec![0; nodes];
+    (0..shards).for_each(|shard| leads[first(shard)] += 1);
+    // By the node that is down: how many shards each of the others leads then.
+    let mut leads_without = vec![leads; nodes];
+    let mut has = vec![0; nodes];
+    let mut orders = Vec::with_capacity(shards);
+    for shard in 0..shards {
+        let wanted = if shard == 0 { nodes } else { replicas };
+        let mut order = vec![first(shard)];
+        if 1 < wanted {
+            order.push(least(&leads_without[first(shard)], &has, &order));
+            leads_without[first(shard)][order[1]] += 1;
+        }
+        order.iter().for_each(|&node| has[node] += 1);
+        while order.len() < wanted {
+            let next = least(&has, &has, &order);
+            has[next] += 1;
+            order.push(next);
+        }
+        orders.push(order);
+    }
+    orders
+}
+
+/// Returns the node with the lowest count that is not in `order`; of several, the one with the
+/// lowest second count, and of several the next one after the first in `order`.
+fn least(counts: &[usize], second: &[usize], order: &[usize]) -> usize {
+    let nodes = counts.len();
+    let round = (1..nodes).map(|step| (order[0] + step) % nodes);
+    let free = round.filter(|node| !order.contains(node));
+    free.min_by_key(|&node| (counts[node], second[node]))
+        .expect("there are more nodes than replicas so far")
+}
+
+/// Cuts all slots into `shards` ranges, in order, whose lengths differ by at most one.
+fn split_slots(shards: u32) -> Vec<RangeInclusive<Slot>> {
+    assert!((1..=limits::SHARDS_MAX).contains(&shards), "{shards} shards");
+    let start = |at: u32| at * u32::from(Slot::COUNT) / shards;
+    let slot = |number: u32| {
+        u16::try_from(number).ok().and_then(Slot::new).expect("the slots are split, not added to")
+    };
+    (0..shards).map(|at| slot(start(at))..=slot(start(at + 1) - 1)).collect()
+}
+
+#[cfg(test)]
+mod tests;

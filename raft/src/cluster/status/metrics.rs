@@ -1,0 +1,260 @@
+//! Metrics in the OpenMetrics text format. They are collected on request, off the hot path.
+
+use std::fmt;
+
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Registry;
+
+use super::Monitor;
+use crate::replica::Shard;
+use crate::service::Node;
+
+type PerShard = Family<[(&'static str, String); 1], Gauge>;
+type Labels = [(&'static str, String); 2];
+
+/// The histograms that the shards keep, each with its shard's number.
+#[derive(Debug)]
+struct Histograms(Vec<(u32, Histogram)>);
+
+impl EncodeMetric for Histograms {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        for (shard, histogram) in &self.0 {
+            let label = [("shard", shard.to_string())];
+            histogram.encode(encoder.encode_family(&label)?)?;
+        }
+        Ok(())
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}
+
+/// Per-shard counts under a name that ends in `_total`. The name without that suffix is a gauge,
+/// for compatibility. OpenMetrics would take both for one counter, so this has no type.
+#[derive(Debug)]
+struct Totals(Vec<(u32, u64)>);
+
+impl EncodeMetric for Totals {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        for (shard, count) in &self.0 {
+            let label = [("shard", shard.to_string())];
+            encoder.encode_family(&label)?.encode_gauge(count)?;
+        }
+        Ok(())
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Unknown
+    }
+}
+
+impl Node {
+    /// Returns the bytes of each part of its memory that it counts.
+    pub fn memory_parts(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("data", self.inner.replicas.state_bytes()),
+            ("log", self.inner.ctx.directory.wal().counts().memory_bytes),
+            ("events", self.inner.replicas.all().iter().map(Shard::history_bytes).sum()),
+        ]
+    }
+
+    /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
+    pub fn metrics(&self) -> String {
+        let mut registry = Registry::with_prefix("steadfast");
+        self.inner.monitor.register_log(&mut registry);
+        self.inner.monitor.register_shards(&mut registry);
+        self.inner.monitor.register_shard_counts(&mut registry);
+        self.inner.monitor.register_histograms(&mut registry);
+        self.register_namespaces(&mut registry);
+        let mut text = String::new();
+        encode(&mut text, &registry).expect("a string takes what is written to it");
+        text.trim_end().trim_end_matches("# EOF").to_owned()
+    }
+
+    /// Registers the metrics of namespaces, if there are any. Their names need no escaping.
+    fn register_namespaces(&self, registry: &mut Registry) {
+        if self.inner.ctx.table().meta().namespaces().list().is_empty() {
+            return;
+        }
+        let [hits, misses, evicted]: [Family<Labels, Counter>; 3] = Default::default();
+        let [keys, bytes]: [Family<Labels, Gauge>; 2] = Default::default();
+        for shard in self.data_shards_here() {
+            for (name, counts) in shard.namespace_counts() {
+                let labels = [("namespace", name), ("shard", shard.group().shard.0.to_string())];
+                hits.get_or_create(&labels).inc_by(counts.hits);
+                misses.get_or_create(&labels).inc_by(counts.misses);
+                evicted.get_or_create(&labels).inc_by(counts.evicted);
+                keys.get_or_create(&labels).set(counts.keys.cast_signed());
+                bytes.get_or_create(&labels).set(counts.bytes.cast_signed());
+            }
+        }
+        registry.register("namespace_read_hits", "Read hits on this replica", hits);
+        registry.register("namespace_read_misses", "Read misses on this replica", misses);
+        registry.register(
+            "namespace_evicted_keys",
+            "Keys evicted since the namespace was created",
+            evicted,
+        );
+        registry.register("namespace_keys", "Keys in this replica", keys);
+        registry.register("namespace_bytes", "Data size in this replica", bytes);
+    }
+}
+
+impl Monitor {
+    fn register_log(&self, registry: &mut Registry) {
+        let counts = self.ctx.directory.wal().counts();
+        let mut counter = |name: &str, help: &str, value: u64| {
+            registry.register(name, help, ConstCounter::new(value));
+        };
+        counter("log_batches", "Batches written to the log", counts.batches);
+        counter("log_written_bytes", "Bytes written to the log, padding included", counts.bytes);
+        counter(
+            "log_syncs",
+            "Log fdatasync calls; fewer per write means better group commit",
+            counts.syncs,
+        );
+        counter("log_records", "Records written for shards", counts.records);
+        let mut gauge = |name: &str, help: &str, value: u64| {
+            registry.register(name, help, gauge(value));
+        };
+        gauge("log_segments", "Segments in use", counts.segments);
+        gauge("log_disk_bytes", "Size of the log files", counts.disk_bytes);
+        gauge("log_memory_bytes", "Bytes of log entries in memory", counts.memory_bytes);
+        gauge("log_queued_bytes", "Bytes queued for the log writer", counts.queued_bytes);
+        gauge(
+            "log_room_bytes",
+            "Bytes left until the log is full and writes are refused; alert on this",
+            counts.log_room_bytes,
+        );
+        gauge(
+            "disk_room_bytes",
+            "Bytes left until the disk is full and writes are refused; alert on this",
+            counts.disk_room_bytes,
+        );
+        gauge(
+            "log_synced_sequence",
+            "Sequence number of the last durable batch",
+            self.ctx.directory.wal().synced().0,
+        );
+    }
+
+    fn register_shards(&self, registry: &mut Registry) {
+        let shards = self.replicas.all();
+        let mut family = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
+            let family = PerShard::default();
+            for shard in &shards {
+                let label = [("shard", shard.group().shard.0.to_string())];
+                family.get_or_create(&label).set(clamp(value(shard)));
+            }
+            registry.register(name, help, family);
+        };
+        family("shard_leads", "1 if this replica is the shard's leader, else 0", &|it| {
+            it.leads().into()
+        });
+        family("shard_term", "The replica's term", &|it| it.leadership().term.number);
+        family("shard_applied_index", "Index of the last applied entry", &|it| {
+            it.content().position.map_or(0, |position| position.index)
+        });
+        family("shard_last_index", "Index of the last log entry", &|it| {
+            it.log().state().last.map_or(0, |position| position.index)
+        });
+        family("shard_keys", "Keys stored, including expired ones", &|it| {
+            it.content().state.keys()
+        });
+        family("shard_state_bytes", "Data size counted against memory_max", &|it| {
+            it.content().state.bytes()
+        });
+        family(
+            "shard_key_waits",
+            "Requests blocked on a key change; Redis clients blocked on the same key count as one",
+            &|it| it.key_waits(),
+        );
+    }
+
+    /// Registers what only grows: as a counter, and under its first name as a gauge.
+    fn register_shard_counts(&self, registry: &mut Registry) {
+        let shards = self.replicas.all();
+        let mut count = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
+            let old = PerShard::default();
+            let counts: Vec<_> = shards.iter().map(|it| (it.group().shard.0, value(it))).collect();
+            for (shard, count) in &counts {
+                old.get_or_create(&[("shard", shard.to_string())]).set(clamp(*count));
+            }
+            registry.register(format!("{name}_total"), help, Totals(counts));
+            registry.register(name, format!("The same as {name}_total"), old);
+        };
+        count("shard_mutations", "Mutations applied: the shard's revision", &|it| {
+            it.content().state.applied().0
+        });
+        count("shard_proposals", "Entries proposed by this replica", &|it| it.counts().entries);
+        count("shard_proposed_commands", "Commands in proposed entries", &|it| {
+            it.counts().commands
+        });
+        count("shard_read_rounds", "Quorum confirmation rounds for reads", &|it| {
+            it.counts().rounds
+        });
+        count(
+            "shard_read_fallbacks",
+            "Read rounds that fell back to shard heartbeats: unresponsive peer or new leader",
+            &|it| it.counts().fallbacks,
+        );
+        count("shard_confirmed_reads", "Reads served by confirmation rounds", &|it| {
+            it.counts().reads
+        });
+        count("shard_read_hits", "Read hits on this replica", &|it| it.counts().hits);
+        count("shard_read_misses", "Read misses on this replica", &|it| it.counts().misses);
+        count("shard_evicted_keys", "Keys evicted", &|it| it.counts().evicted);
+        count("shard_expired_keys", "Keys removed on expiry", &|it| it.counts().expired);
+        count("shard_leader_changes", "Leader changes seen by this replica", &|it| {
+            it.counts().leader_changes
+        });
+    }
+
+    fn register_histograms(&self, registry: &mut Registry) {
+        let help = "Log fdatasync latency";
+        registry.register(
+            "log_sync_seconds",
+            help,
+            self.ctx.directory.wal().sync_seconds().clone(),
+        );
+        let shards = self.replicas.all();
+        let mut family = |name: &str, help: &str, of: &dyn Fn(&Shard) -> &Histogram| {
+            let histograms = shards.iter().map(|it| (it.group().shard.0, of(it).clone()));
+            registry.register(name, help, Histograms(histograms.collect()));
+        };
+        family("shard_entry_commands", "Commands per proposed entry (batch size)", &|it| {
+            &it.histograms().entry_commands
+        });
+        family("shard_queue_seconds", "Queueing time of an entry's first command", &|it| {
+            &it.histograms().queue_seconds
+        });
+        family(
+            "shard_apply_seconds",
+            "Time that applying entries blocked readers",
+            &Shard::apply_seconds,
+        );
+        family("shard_entry_seconds", "Seconds from proposing an entry to applying it", &|it| {
+            &it.histograms().entry_seconds
+        });
+        family("shard_read_round_seconds", "Latency of a read confirmation round", &|it| {
+            &it.histograms().round_seconds
+        });
+    }
+}
+
+fn gauge(value: u64) -> Gauge {
+    let gauge = Gauge::default();
+    gauge.set(clamp(value));
+    gauge
+}
+
+fn clamp(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,214 @@
+//! Fast failover: a follower campaigns as early as allowed when the leader's process seems dead.
+//!
+//! A follower that hears nothing waits out the leader's lease (the maximum election timeout), then its own
+//! election timeout: 1.0 to 1.2 s without writes, by default. The second wait only keeps followers from
+//! campaigning against a slow leader, or against each other. If the connection to the leader broke unannounced,
+//! its process has most likely died, so a short random delay replaces the second wait.
+//!
+//! # Why this is safe
+//!
+//! A broken connection does not prove a crash, so it only decides *when* to request votes, never *whether* a
+//! vote is granted.
+//!
+//! - The campaign begins with a pre-vote. openraft does not start one while the lease this replica granted is
+//!   valid, and every voter rejects it while its own is. So this module does not shorten the time for which a
+//!   leader may serve lease reads.
+//! - A restarted replica waits for its [`RestartGuard`], as for any campaign.
+//! - A leader that still has a quorum rejects the pre-vote too, and no replica's term changes.
+//! - A campaign is always allowed in Raft; its timing never matters for safety.
+//!
+//! # The restart guard
+//!
+//! The restart guard (D6) makes a replica honour the leases it granted before a crash.
+//!
+//! A follower that accepts a leader's message neither votes for another node nor campaigns for one lease period.
+//! Lease reads rely on that. The promise is only in memory: a restarted follower would vote at once, and a new
+//! leader could commit writes while the old, partitioned one still serves lease reads.
+//!
+//! ```text
+//!   A leads     ack from B .......... lease of A ..........|
+//!   B           ack | dies, restarts, votes for C              without the guard
+//!   C                                  | leads, commits        A does not know
+//!
+//!   B           ack | dies, restarts [...... guard ......] votes for C
+//! ```
+//!
+//! So for one lease period after opening an existing log, a replica rejects votes, pre-votes and transfers, and
+//! does not campaign. It still accepts entries, answers heartbeats and confirms leaders. A replica without Raft
+//! state has promised nothing, so bootstrap does not wait.
+//!
+//! The period is the longest lease that this node may have granted, in this process or an earlier one; the node
+//! persists it.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use openraft::Raft;
+use rand::RngExt;
+use steadfast_codec::types::{NodeId, Role, Vote};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::mutant::Mutant;
+use crate::replica::Shard;
+use crate::replica::machine::Machine;
+use crate::replica::types::{self, Types};
+use crate::sys::runtime;
+use crate::transport::frame::{Reason, Refused};
+use crate::wal::GroupState;
+
+/// Retry interval of the preferred candidate: the next voter in order after the leader.
+const FIRST_INTERVAL_MS: Range<u64> = 20..45;
+/// Retry interval of the other voters, and their delay after the leader's lease. Simultaneous candidates split
+/// the vote, leaving no leader for another [`Timers::answer`](crate::replica::Timers::answer), so the preferred candidate
+/// gets time to win, if it can, before another starts.
+const OTHERS_INTERVAL_MS: Range<u64> = 75..150;
+
+/// Campaigns, while the leader seems to be gone, until the shard stops.
+pub async fn run(shard: Shard) {
+    loop {
+        shard.inner.lost_leader.notified().await;
+        shard.campaign_early().await;
+    }
+}
+
+impl Shard {
+    /// Notes that the process of the leader seems to be gone.
+    pub fn leader_lost(&self) {
+        self.inner.lost_leader.notify_one();
+    }
+
+    /// Returns this replica's vote from openraft's task, which does not reply while it is saving a vote. An
+    /// attempt based on the metrics or the log would queue there during the disk write, and then undo the
+    /// election that had just begun. `None`: the shard has stopped.
+    async fn current_vote(&self) -> Option<Vote> {
+        self.raft().with_raft_state(|state| types::vote(state.vote_ref())).await.ok()
+    }
+
+    /// Retries the pre-vote until there is another leader or the ordinary timeouts have taken over. Attempts
+    /// before the leader's lease has run out do nothing.
+    async fn campaign_early(&self) {
+        let timers = self.inner.timers;
+        let patience = timers.election_max + timers.election_min;
+        let Some(gone) = self.current_vote().await else { return };
+        let (mut seen, mut until) = (gone, Instant::now() + patience);
+        let mut election = timers.answer();
+        let leader = gone.term.leader.node();
+        let interval_ms = interval_ms(&self.voters().concat(), leader, self.me().node());
+        if interval_ms != FIRST_INTERVAL_MS {
+            sleep(timers.election_max).await;
+        }
+        while Instant::now() < until {
+            let pause = runtime::random().random_range(interval_ms.clone());
+            sleep(Duration::from_millis(pause)).await;
+            let Some(vote) = self.current_vote().await else { return };
+            let has_leader = vote != gone && vote.committed;
+            // A learner cannot campaign.
+            if has_leader || self.halted().is_some() || self.role() == Role::Learner {
+                return;
+            }
+            if vote != seen {
+                // Give the candidate (this replica or another) time to win, longer each time, as disks may be
+                // slow.
+                (seen, until) = (vote, Instant::now() + patience);
+                sleep(election).await;
+                election *= 2;
+                continue;
+            }
+            // Honour any lease granted before the restart.
+            if self.check_guard().is_err() {
+                continue;
+            }
+            if self.raft().trigger().elect(true).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns a voter's retry interval after losing this leader. The order of candidates starts at the leader, so
+/// its shards do not all go to the same node.
+fn interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<u64> {
+    let others = || voters.iter().copied().filter(|voter| *voter != leader);
+    let next = others().filter(|voter| leader < *voter).min().or_else(|| others().min());
+    if next == Some(me) { FIRST_INTERVAL_MS } else { OTHERS_INTERVAL_MS }
+}
+
+/// Keeps a replica out of elections until its earlier leases expire.
+#[derive(Clone, Copy, Debug)]
+pub struct RestartGuard {
+    until: Option<Instant>,
+}
+
+impl RestartGuard {
+    /// Returns the guard of a replica that is being opened on a log in this state.
+    pub fn new(log: &GroupState, lease: Duration) -> Self {
+        let is_pristine = log.vote.is_none() && log.last.is_none() && log.purged.is_none();
+        let until =
+            (!is_pristine && !Mutant::NoRestartGuard.is_on()).then(|| Instant::now() + lease);
+        #[cfg(test)]
+        let until = until.filter(|_| knob::guards());
+        Self { until }
+    }
+
+    /// Whether the replica must not take part in elections yet.
+    pub fn is_up(self) -> bool {
+        self.until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Lets the replica campaign once the guard expires.
+    pub async fn lift(self, raft: Raft<Types, Machine>) {
+        if let Some(until) = self.until {
+            sleep_until(until).await;
+        }
+        raft.runtime_config().elect(true);
+    }
+}
+
+impl Shard {
+    /// Rejects election requests while the guard is active.
+    pub fn check_guard(&self) -> Result<(), Refused> {
+        if self.inner.guard.is_up() {
+            let text =
+                format!("{} has just started; it stays out of elections for one lease", self.me());
+            return Err(Refused::new(Reason::NotNow, text));
+        }
+        Ok(())
+    }
+}
+
+/// A switch that lets tests show why the guard is needed.
+#[cfg(test)]
+pub mod knob {
+    use std::cell::Cell;
+
+    thread_local! {
+        static GUARDS: Cell<bool> = const { Cell::new(true) };
+    }
+
+    pub(crate) fn guards() -> bool {
+        GUARDS.get()
+    }
+
+    /// Opens replicas with or without their guard, on this thread.
+    pub fn set_guards(on: bool) {
+        GUARDS.set(on);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_follower_of_a_lost_leader_goes_ahead_of_the_others() {
+        let voters = [3, 1, 2].map(NodeId);
+        for (leader, next) in [(1, 2), (2, 3), (3, 1)] {
+            for me in voters.into_iter().filter(|me| *me != NodeId(leader)) {
+                let interval = interval_ms(&voters, NodeId(leader), me);
+                let expected =
+                    if me == NodeId(next) { FIRST_INTERVAL_MS } else { OTHERS_INTERVAL_MS };
+                assert_eq!(interval, expected, "{me:?} after {leader}");
+            }
+        }
+    }
+}

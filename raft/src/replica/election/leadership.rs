@@ -1,0 +1,316 @@
+//! A replica's view of leadership.
+//!
+//! # Transfers
+//!
+//! The leader hands over to a chosen successor, without waiting for an election timeout.
+//!
+//! ```text
+//!   leader                                          successor            another follower
+//!     proposes nothing from here on
+//!     TransferLeader(term, last) -----------------> log up to `last`?    lease void
+//!        (its own lease is void)                      |
+//!     votes  <------------------------------------- campaign in the next term
+//!     follows <------------------------------------ leads
+//! ```
+//!
+//! Writes are blocked throughout, so causes of delay are ruled out first: the successor must be a voter, have replied
+//! recently, and be nearly caught up. A transfer that still fails, because a message was lost, recovers by itself: the
+//! old leader has stopped its heartbeats, so a normal election follows within two election timeouts. A late message is
+//! ignored, because it carries its term.
+//!
+//! No write gets an unknown outcome. Commands that arrive meanwhile were never in an entry and are rerouted. An
+//! in-flight entry is in the successor's log, because the successor waits for it before campaigning; so it commits in
+//! the next term, and openraft, which keeps the waiters of a former leader's entries, replies to them here.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftMetrics;
+use openraft::{Instant as _, ServerState};
+use steadfast_codec::limits;
+use steadfast_codec::types::{NodeId, ReplicaId, Role, Term};
+use tokio::time::{Instant, timeout_at};
+
+use crate::replica::Shard;
+use crate::replica::types::{self, RaftLogId, Types};
+
+/// What a replica knows of its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leadership {
+    /// Its Raft state.
+    pub state: ServerState,
+    /// Who leads, as far as it knows.
+    pub leader: Option<ReplicaId>,
+    /// Its term.
+    pub term: Term,
+}
+
+impl Shard {
+    /// Returns what the replica knows of its group's leader.
+    pub fn leadership(&self) -> Leadership {
+        let metrics = self.inner.server_metrics.borrow_watched();
+        Leadership {
+            state: metrics.state,
+            leader: metrics.current_leader.map(ReplicaId),
+            term: types::vote(&metrics.vote).term,
+        }
+    }
+
+    /// Returns what the replica is in its group.
+    pub fn role(&self) -> Role {
+        if self.halted().is_some() {
+            return Role::Halted;
+        }
+        match self.leadership().state {
+            ServerState::Leader => Role::Leader,
+            ServerState::Follower => Role::Follower,
+            ServerState::Candidate => Role::Candidate,
+            ServerState::Learner => Role::Learner,
+            ServerState::Shutdown => Role::Halted,
+        }
+    }
+
+    /// Returns the milliseconds since a majority last confirmed that this replica leads, if it does. A sole voter is
+    /// its own majority and sends nothing to be acknowledged.
+    pub fn confirmed_ms_ago(&self) -> Option<u64> {
+        let metrics = self.inner.metrics.borrow_watched();
+        let is_alone = voters(&metrics).iter().all(|set| *set == [self.me().node()]);
+        if is_alone && metrics.state == ServerState::Leader {
+            return Some(0);
+        }
+        let confirmed =
+            metrics.last_quorum_acked.filter(|_| metrics.state == ServerState::Leader)?;
+        Some(u64::try_from(confirmed.into_inner().elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Returns whether the replica here leads, as far as it knows.
+    pub fn leads(&self) -> bool {
+        self.inner.metrics.borrow_watched().state == ServerState::Leader
+    }
+
+    /// If this replica leads, sends heartbeats to followers whose last reply is older than half the heartbeat
+    /// interval.
+    ///
+    /// Does not block: calls made while the replica is busy are coalesced.
+    pub fn beat(&self) {
+        let leads = self.leads();
+        if leads {
+            self.inner.beat.notify_one();
+        }
+        // openraft's ticks only check whether an election is due, yet were most of an idle replica's cost. None is due
+        // within `election_min` of a leader's message, and ticks resume before then.
+        let heard = *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_led = heard.is_some_and(|at| at.elapsed() < self.inner.timers.answer());
+        self.raft().runtime_config().tick(!leads && !is_led);
+    }
+
+    /// Records when a leader's message arrived that was not rejected for its term.
+    pub fn heard_from_leader(&self, at: Instant) {
+        *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
+    }
+
+    /// Forwards heartbeat triggers to openraft, until the replica stops.
+    pub(crate) async fn send_beats(self) {
+        loop {
+            self.inner.beat.notified().await;
+            if self.inner.raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until what [`Shard::leadership`] returns may have changed.
+    pub async fn leadership_changed(&self) {
+        self.leadership_changed_from(&self.leadership()).await;
+    }
+
+    /// Waits until it differs from `before`: for callers that acted on that, which another thread may have changed.
+    pub async fn leadership_changed_from(&self, before: &Leadership) {
+        // The other channel changes with each entry and tick, so waiting on it burdens an idle shard.
+        let mut metrics = self.inner.server_metrics.clone();
+        while *before == self.leadership() {
+            if metrics.changed().await.is_err() {
+                // The replica stopped: there is nothing more to see.
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Returns the voters in effect: one set, or two while the membership is joint.
+    pub fn voters(&self) -> Vec<Vec<NodeId>> {
+        voters(&self.inner.metrics.borrow_watched())
+    }
+}
+
+/// Returns the nodes whose replicas vote: one set, or two while the membership is joint.
+pub(crate) fn voters(metrics: &RaftMetrics<Types>) -> Vec<Vec<NodeId>> {
+    let sets = metrics.membership_config.membership().get_joint_config();
+    sets.iter().map(|set| set.iter().map(|&id| ReplicaId(id).node()).collect()).collect()
+}
+
+/// A follower or learner, as its leader knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Follower {
+    /// Which replica.
+    pub replica: ReplicaId,
+    /// Whether it votes.
+    pub votes: bool,
+    /// How many entries it lags, by its last reply.
+    pub lag_entries: u64,
+    /// Age of the newest leader message that it acknowledged. `None`: none yet.
+    pub answered: Option<Duration>,
+}
+
+impl Follower {
+    /// Whether it is nearly caught up.
+    pub fn is_caught_up(&self) -> bool {
+        self.lag_entries <= limits::TRANSFER_LAG_ENTRIES_MAX
+    }
+}
+
+/// Why leadership was not transferred.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferFailure {
+    /// The replica here does not lead. Nothing was done.
+    #[error("the replica here does not lead")]
+    NotLeader,
+    /// The members are being changed. Nothing was done.
+    #[error("the voters are being changed")]
+    Joint,
+    /// The node has no replica that votes. Nothing was done.
+    #[error("{} has no vote in it; {} have", .node, list(.voters))]
+    NotVoter {
+        /// The node.
+        node: NodeId,
+        /// Those who vote.
+        voters: Vec<NodeId>,
+    },
+    /// The replica has not answered for a while. Nothing was done.
+    #[error("{node} has not answered lately")]
+    Unreachable {
+        /// Its node.
+        node: NodeId,
+    },
+    /// The replica lags too far behind. Nothing was done.
+    #[error(
+        "{node} lacks {entries} entries; at most {} may be missing",
+        limits::TRANSFER_LAG_ENTRIES_MAX
+    )]
+    Lags {
+        /// Its node.
+        node: NodeId,
+        /// How many.
+        entries: u64,
+    },
+    /// The target did not become leader in time.
+    #[error("{node} was asked to lead and does not; {}", leads(*.leader))]
+    TimedOut {
+        /// The node that was to lead.
+        node: NodeId,
+        /// Who leads, as far as is known here.
+        leader: Option<NodeId>,
+    },
+    /// The replica here stopped.
+    #[error("the replica here has stopped")]
+    Halted,
+}
+
+fn list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn leads(leader: Option<NodeId>) -> String {
+    leader.map_or_else(|| "who leads is unknown".to_owned(), |leader| format!("{leader} leads"))
+}
+
+impl Shard {
+    /// Transfers leadership to `node` if it is caught up. Does nothing if it already leads.
+    ///
+    /// Proposals pause until the transfer succeeds or fails.
+    pub async fn transfer_to(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(), TransferFailure> {
+        let follower = self.candidate(node)?;
+        if let Some(Follower { lag_entries, .. }) = follower.filter(|it| !it.is_caught_up()) {
+            return Err(TransferFailure::Lags { node, entries: lag_entries });
+        }
+        self.hand_to(node, deadline).await
+    }
+
+    /// Like [`Shard::transfer_to`], but the target may have to catch up first: for a leader that is leaving anyway.
+    pub async fn hand_to(&self, node: NodeId, deadline: Instant) -> Result<(), TransferFailure> {
+        let Some(Follower { replica, .. }) = self.candidate(node)? else { return Ok(()) };
+        if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
+            return Err(TransferFailure::Halted);
+        }
+        let settled = deadline.min(Instant::now() + 2 * self.inner.timers.election_max);
+        // The result shows in who leads.
+        drop(timeout_at(settled, self.led_by_another()).await);
+        let leader = self.leadership().leader;
+        if leader == Some(replica) {
+            return Ok(());
+        }
+        Err(TransferFailure::TimedOut { node, leader: leader.map(ReplicaId::node) })
+    }
+
+    /// Returns the other replicas, if this one leads.
+    pub fn followers(&self) -> Option<Vec<Follower>> {
+        let metrics = self.inner.metrics.borrow_watched();
+        let replication = metrics.replication.as_ref()?;
+        let end = |last: Option<u64>| last.map_or(0, |index| index + 1);
+        let membership = metrics.membership_config.membership();
+        let voters: Vec<u64> = membership.voter_ids().collect();
+        let answered = |id: &u64| {
+            let answered = (*metrics.heartbeat.as_ref()?.get(id)?)?;
+            Some(openraft::Instant::elapsed(&answered.into_inner()))
+        };
+        let follower = |(&id, matched): (&u64, &Option<RaftLogId>)| Follower {
+            replica: ReplicaId(id),
+            votes: voters.contains(&id),
+            lag_entries: end(metrics.last_log_index)
+                .saturating_sub(end(matched.as_ref().map(|matched| matched.index))),
+            answered: answered(&id),
+        };
+        Some(replication.iter().filter(|(id, _)| **id != self.me().0).map(follower).collect())
+    }
+
+    /// Whether a follower has answered lately.
+    pub fn answers(&self, follower: &Follower) -> bool {
+        follower.answered.is_some_and(|age| age <= self.inner.timers.election_max)
+    }
+
+    /// Returns the replica of `node`, if it could be asked to lead, or `None` if it leads.
+    fn candidate(&self, node: NodeId) -> Result<Option<Follower>, TransferFailure> {
+        if self.halted().is_some() {
+            return Err(TransferFailure::Halted);
+        }
+        let Some(followers) = self.followers().filter(|_| self.leads()) else {
+            return Err(TransferFailure::NotLeader);
+        };
+        let voters = match &self.voters()[..] {
+            [voters] => voters.clone(),
+            _joint => return Err(TransferFailure::Joint),
+        };
+        if !voters.contains(&node) {
+            return Err(TransferFailure::NotVoter { node, voters });
+        }
+        if self.me().node() == node {
+            return Ok(None);
+        }
+        let follower = followers.into_iter().find(|it| it.votes && it.replica.node() == node);
+        let answering = follower.filter(|follower| self.answers(follower));
+        answering.map(Some).ok_or(TransferFailure::Unreachable { node })
+    }
+
+    /// Waits until another replica leads.
+    async fn led_by_another(&self) {
+        let mut seen = self.leadership();
+        while seen.leader.is_none_or(|leader| leader == self.me()) {
+            self.leadership_changed_from(&seen).await;
+            seen = self.leadership();
+        }
+    }
+}

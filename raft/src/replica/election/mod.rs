@@ -1,0 +1,4 @@
+//! Who leads, and when to campaign.
+
+pub mod campaign;
+pub mod leadership;

@@ -1,0 +1,156 @@
+//! openraft's log storage for a shard: a thin adapter over [`GroupLog`].
+//!
+//! Entries are readable once appended, and durable when openraft is notified. The log's queue preserves the
+//! order of votes and entries, which openraft's safety depends on. Old entries are read from disk in
+//! batches: a replica may have far more to apply than fits in memory.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, Range, RangeBounds};
+
+use bytes::Bytes;
+use futures_util::{Stream, TryStreamExt, stream};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{OptionalSend, RaftLogReader};
+use steadfast_codec::limits;
+use tokio::sync::oneshot;
+
+use super::rpc::{PayloadKind, join_entry, split_entry};
+use super::types::{RaftEntry, RaftLogId, RaftVote, Types, log_id, position, raft_vote, vote};
+use crate::wal::{GroupLog, LogEntry, Payload};
+
+/// One group's log, given to openraft.
+#[derive(Clone, Debug)]
+pub struct RaftLog(pub GroupLog);
+
+/// Most bytes of entries that are read at once.
+const PIECE_BYTES_MAX: u64 = limits::APPEND_BYTES_MAX as u64;
+
+impl RaftLogReader<Types> for RaftLog {
+    async fn entries_stream<RB>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let pieces = stream::try_unfold((self.0.clone(), indexes(&range)), async |(log, range)| {
+            let entries = log.entries(range.clone(), PIECE_BYTES_MAX).await?;
+            let Some(last) = entries.last() else { return Ok::<_, io::Error>(None) };
+            let rest = last.position.index + 1..range.end;
+            Ok(Some((stream::iter(entries.into_iter().map(to_raft)), (log, rest))))
+        });
+        pieces.try_flatten()
+    }
+
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<RaftEntry>>
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        self.entries_stream(range).await.try_collect().await
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        first: u64,
+        end: u64,
+    ) -> io::Result<Vec<RaftEntry>> {
+        let entries = self.0.entries(first..end, PIECE_BYTES_MAX).await?;
+        // Entries after a gap must not be mistaken for contiguous ones.
+        let is_purged = entries.first().is_some_and(|entry| first < entry.position.index);
+        if is_purged {
+            return Ok(Vec::new());
+        }
+        entries.into_iter().map(to_raft).collect()
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
+        Ok(self.0.state().vote.map(raft_vote))
+    }
+}
+
+impl RaftLogStorage<Types> for RaftLog {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        let state = self.0.state();
+        Ok(LogState {
+            last_purged_log_id: state.purged.map(log_id),
+            last_log_id: state.last.map(log_id),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    /// Returns once the vote is on disk (invariant 1).
+    async fn save_vote(&mut self, new: &RaftVote) -> io::Result<()> {
+        let (done, synced) = oneshot::channel();
+        self.0.save_vote(vote(new), signal(done)).await?;
+        synced.await.map_err(|_closed| io::Error::other("the log was closed while saving a vote"))
+    }
+
+    async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
+        Ok(self.0.save_committed(committed.as_ref().map(position)).await?)
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<RaftLogId>> {
+        Ok(self.0.state().committed.map(log_id))
+    }
+
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let entries = entries.into_iter().map(|entry| from_raft(&entry)).collect();
+        Ok(self.0.append(entries, Box::new(move || flushed.io_completed(Ok(())))).await?)
+    }
+
+    async fn truncate_after(&mut self, last: Option<RaftLogId>) -> io::Result<()> {
+        Ok(self.0.truncate_after(last.map(|id| id.index)).await?)
+    }
+
+    async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {
+        Ok(self.0.purge(position(&upto)).await?)
+    }
+}
+
+fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let first = match range.start_bound() {
+        Bound::Included(&index) => index,
+        Bound::Excluded(&index) => index + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(&index) => index + 1,
+        Bound::Excluded(&index) => index,
+        Bound::Unbounded => u64::MAX,
+    };
+    first..end
+}
+
+/// Returns a callback that wakes the waiter, if it is still there.
+fn signal(done: oneshot::Sender<()>) -> crate::wal::Done {
+    Box::new(move || done.send(()).unwrap_or(()))
+}
+
+fn from_raft(entry: &RaftEntry) -> LogEntry {
+    let (position, kind, bytes) = split_entry(entry);
+    let payload = match kind {
+        PayloadKind::Blank => Payload::Blank,
+        PayloadKind::Commands => Payload::Normal(bytes),
+        PayloadKind::Membership => Payload::Membership(bytes),
+    };
+    LogEntry { position, payload }
+}
+
+pub(super) fn to_raft(entry: LogEntry) -> io::Result<RaftEntry> {
+    let (kind, bytes) = match entry.payload {
+        Payload::Blank => (PayloadKind::Blank, Bytes::new()),
+        Payload::Normal(bytes) => (PayloadKind::Commands, bytes),
+        Payload::Membership(bytes) => (PayloadKind::Membership, bytes),
+    };
+    join_entry(entry.position, kind, bytes).map_err(io::Error::other)
+}

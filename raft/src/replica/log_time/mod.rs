@@ -1,0 +1,392 @@
+//! Log time (D5): the timestamps that leaders put on entries and report.
+//!
+//! No clock is read here: callers pass the readings of their [`crate::sys::clock::Clock`].
+//!
+//! ```text
+//!   log time                           .  upper: last + 1.05 e
+//!      ^                          .    -
+//!      |                     .   -         stamp: the median of the clocks,
+//!      |                .  -               kept between the two
+//!      |           . -          -
+//!      |        o         -        lower: last + 0.95 e
+//!      |  (seen, last)                        e: CLOCK_BOOTTIME since `seen`
+//!      +------------------------------> time
+//! ```
+//!
+//! Once a second, nodes send each other one message with their wall clock and each shard's log
+//! time. [`Samples`] keeps the wall clocks, shared by all shards of a node; [`LogClock`] keeps the
+//! log time of one shard.
+//!
+//! # Invariants
+//!
+//! 1. Stamps of one process never decrease, and none is below a stamp it has applied.
+//! 2. A process that *has* log time never stamps outside the two lines, whatever the clocks say. It
+//!    has log time once it has computed or received one since starting. Stamps that it only applied
+//!    give a past time, but not how long ago that was.
+//! 3. A process without log time reports none, and stamps nothing until it has the median of a
+//!    majority's clocks, which it adopts unchanged. This initialises a new cluster and bridges the
+//!    gap after a full outage. Peers send log time with their clock, so having a majority of clocks
+//!    implies having asked a majority for log time.
+//! 4. A reported log time counts as computed: a process never stamps below what it has reported.
+//!
+//! These imply the TTL bound: if each new leader gets log time from a process that had it, a key
+//! lives between ttl / 1.05 and ttl / 0.95 plus a tick. A leader change may shorten that by a
+//! twentieth of the exchange interval (50 ms). The `model` module tests this.
+//!
+//! Between exchanges, peers extrapolate at the true rate and push a slower leader forward. So log
+//! time that bad clocks once advanced stays ahead while peers are connected; TTLs are differences,
+//! and so are unaffected.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use steadfast_codec::types::{LogTime, NodeId};
+
+#[cfg(test)]
+mod model;
+/// Older samples are ignored.
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Log time may run slower or faster than time itself by one part in this many.
+const SLEW: u32 = 20;
+
+/// The latest wall clock samples from a node's peers.
+#[derive(Clone, Debug, Default)]
+pub struct Samples {
+    /// At most one for each node heard of in the last [`SAMPLE_AGE_MAX`].
+    heard: BTreeMap<NodeId, Sample>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    wall_ms: u64,
+    /// This node's boottime at receipt.
+    at: Duration,
+}
+
+/// The log time of one shard, as one process knows it.
+#[derive(Clone, Debug)]
+pub struct LogClock {
+    /// The highest log time seen, as time since the Unix epoch. Finer than [`LogTime`]: a clock
+    /// that is read more than once in a millisecond must not lose the rest each time.
+    last: Duration,
+    /// The boottime at which it was seen.
+    seen: Duration,
+    /// Whether this process computed or received a log time since its start.
+    has_time: bool,
+}
+
+impl Samples {
+    /// Records the wall clock that `peer` just reported.
+    pub fn observe(&mut self, peer: NodeId, wall_ms: u64, boottime: Duration) {
+        self.heard.retain(|_, sample| sample.is_fresh(boottime));
+        self.heard.insert(peer, Sample { wall_ms, at: boottime });
+    }
+
+    /// Returns the lower median of the wall clocks of a majority of the voters, as of now.
+    ///
+    /// In a joint membership there are two sets of voters. Each must have a majority of fresh
+    /// clocks, this node's own among them where it is a voter; the answer is the lower of their
+    /// medians, since a key that lives too long is better than one that dies too soon. `None` if a
+    /// majority is missing.
+    pub fn lower_median(
+        &self,
+        voters: &[Vec<NodeId>],
+        me: NodeId,
+        own_wall_ms: u64,
+        boottime: Duration,
+    ) -> Option<u64> {
+        let clock = |node: &NodeId| {
+            if *node == me { Some(own_wall_ms) } else { self.heard.get(node)?.wall_ms_at(boottime) }
+        };
+        let medians = voters.iter().map(|set| {
+            let mut clocks: Vec<u64> = set.iter().filter_map(clock).collect();
+            clocks.sort_unstable();
+            let majority = set.len() / 2 < clocks.len();
+            majority.then(|| clocks[(clocks.len() - 1) / 2])
+        });
+        // `None` is the least.
+        medians.min().flatten()
+    }
+}
+
+impl Sample {
+    fn is_fresh(&self, boottime: Duration) -> bool {
+        boottime.saturating_sub(self.at) <= SAMPLE_AGE_MAX
+    }
+
+    /// Returns what the peer's clock shows by now, if the sample is fresh.
+    fn wall_ms_at(&self, boottime: Duration) -> Option<u64> {
+        let age = boottime.saturating_sub(self.at);
+        self.is_fresh(boottime).then(|| self.wall_ms.saturating_add(log_time(age).0))
+    }
+}
+
+impl LogClock {
+    /// Returns the clock of a process that has just started and knows no log time.
+    pub fn new(boottime: Duration) -> Self {
+        Self { last: Duration::ZERO, seen: boottime, has_time: false }
+    }
+
+    /// Notes the stamp of an entry that was just applied, or the time of a state that was loaded.
+    /// Its age is unknown.
+    pub fn observe_applied(&mut self, stamp: LogTime, boottime: Duration) {
+        self.raise(stamp, boottime);
+    }
+
+    /// Records the log time that a peer just sent. Call it before [`Samples::observe`] of the same
+    /// message.
+    pub fn observe_received(&mut self, log_time: LogTime, boottime: Duration) {
+        self.raise(log_time, boottime);
+        self.has_time = true;
+    }
+
+    /// Returns the log time to propose or to show, for a leader: `median` within the two lines.
+    ///
+    /// `None`: the process has no log time yet, and no majority of clocks to take it from. It must
+    /// not propose; within a second it hears from a majority, or soon stops leading.
+    pub fn stamp(&mut self, boottime: Duration, median: Option<u64>) -> Option<LogTime> {
+        let lower = self.lower(boottime);
+        let upper = if self.has_time { self.upper(boottime) } else { Duration::MAX };
+        self.last = match median {
+            Some(wall_ms) => Duration::from_millis(wall_ms).clamp(lower, upper),
+            None if self.has_time => lower,
+            None => return None,
+        };
+        self.seen = self.seen.max(boottime);
+        self.has_time = true;
+        Some(log_time(self.last))
+    }
+
+    /// Returns the log time to report to peers, if this process has one: `last + e`.
+    ///
+    /// A reported time counts as computed. Otherwise this process could stamp below what it has
+    /// reported, and peers would push it forward again, past deadlines it had just set.
+    pub fn tell(&mut self, boottime: Duration) -> Option<LogTime> {
+        if !self.has_time {
+            return None;
+        }
+        self.last = self.last.saturating_add(self.elapsed(boottime));
+        self.seen = self.seen.max(boottime);
+        Some(log_time(self.last))
+    }
+
+    /// Adopts a log time if it is above the lower line; one below it is stale.
+    fn raise(&mut self, log_time: LogTime, boottime: Duration) {
+        let lower = self.lower(boottime);
+        let heard = Duration::from_millis(log_time.0);
+        if lower < heard || !self.has_time {
+            self.last = lower.max(heard);
+            self.seen = self.seen.max(boottime);
+        }
+    }
+
+    fn elapsed(&self, boottime: Duration) -> Duration {
+        boottime.saturating_sub(self.seen)
+    }
+
+    /// Without log time, `e` only says how long ago a stamp was replayed, so it does not count.
+    fn lower(&self, boottime: Duration) -> Duration {
+        let elapsed = if self.has_time { self.elapsed(boottime) } else { Duration::ZERO };
+        self.last.saturating_add(elapsed - elapsed / SLEW)
+    }
+
+    fn upper(&self, boottime: Duration) -> Duration {
+        let elapsed = self.elapsed(boottime);
+        self.last.saturating_add(elapsed.saturating_add(elapsed / SLEW))
+    }
+}
+
+fn log_time(since_epoch: Duration) -> LogTime {
+    LogTime(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Unit tests of log time. The `model` module checks the bound over long, faulty histories.
+
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn nodes(ids: &[u32]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    /// Checks the median that node 1 finds at 10 s, its own clock showing 500, with these samples,
+    /// received at 10 s, of nodes 2, 3, ...
+    #[track_caller]
+    fn check_median(voters: &[&[u32]], heard: &[u64], median: Option<u64>) {
+        let mut samples = Samples::default();
+        for (node, wall_ms) in (2..).zip(heard) {
+            samples.observe(NodeId(node), *wall_ms, ms(10_000));
+        }
+        let voters: Vec<_> = voters.iter().map(|set| nodes(set)).collect();
+        assert_eq!(samples.lower_median(&voters, ME, 500, ms(10_000)), median);
+    }
+
+    #[test]
+    fn the_median_is_the_lower_one_of_a_majority() {
+        check_median(&[&[1]], &[], Some(500));
+        check_median(&[&[1, 2]], &[], None);
+        check_median(&[&[1, 2]], &[700], Some(500));
+        check_median(&[&[1, 2]], &[300], Some(300));
+        check_median(&[&[1, 2, 3]], &[], None);
+        check_median(&[&[1, 2, 3]], &[700], Some(500));
+        check_median(&[&[1, 2, 3]], &[700, 600], Some(600));
+        check_median(&[&[1, 2, 3, 4]], &[700], None);
+        check_median(&[&[1, 2, 3, 4]], &[700, 600], Some(600));
+        check_median(&[&[1, 2, 3, 4, 5]], &[700, 600], Some(600));
+    }
+
+    #[test]
+    fn only_voters_count() {
+        check_median(&[&[1, 2, 3]], &[300, 400, 900, 900], Some(400));
+        check_median(&[&[1, 4, 5]], &[300, 400], None);
+        // A leader that is no longer a voter does not count, and needs a majority of the others.
+        check_median(&[&[2, 3, 4]], &[300, 400], Some(300));
+        check_median(&[&[2, 3, 4]], &[300], None);
+    }
+
+    #[test]
+    fn both_sets_of_a_joint_membership_need_a_majority() {
+        check_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600], None);
+        check_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600, 900], Some(600));
+        check_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 400, 300], Some(300));
+        check_median(&[&[1], &[1, 2, 3]], &[], None);
+    }
+
+    #[test]
+    fn a_sample_runs_on_and_goes_stale() {
+        let mut samples = Samples::default();
+        samples.observe(NodeId(2), 1_000, ms(10_000));
+        let median_at = |boottime| samples.lower_median(&[nodes(&[2])], ME, 0, boottime);
+        assert_eq!(median_at(ms(10_700)), Some(1_700));
+        assert_eq!(median_at(ms(15_000)), Some(6_000));
+        assert_eq!(median_at(ms(15_001)), None);
+    }
+
+    #[test]
+    fn only_fresh_samples_are_kept() {
+        let mut samples = Samples::default();
+        for node in 2..1_000 {
+            samples.observe(NodeId(node), 0, ms(1_000 * u64::from(node)));
+        }
+        assert_eq!(samples.heard.len(), 6);
+    }
+
+    /// Returns a clock that has log time 1,000 as of boottime 0.
+    fn started() -> LogClock {
+        let mut clock = LogClock::new(ms(0));
+        assert_eq!(clock.stamp(ms(0), Some(1_000)), Some(LogTime(1_000)));
+        clock
+    }
+
+    #[test]
+    fn a_new_cluster_takes_its_first_time_from_a_majority() {
+        let mut clock = LogClock::new(ms(5));
+        assert_eq!(clock.stamp(ms(10), None), None);
+        assert_eq!(clock.tell(ms(10)), None);
+        let now = 1_700_000_000_000;
+        assert_eq!(clock.stamp(ms(20), Some(now)), Some(LogTime(now)));
+        assert_eq!(clock.tell(ms(30)), Some(LogTime(now + 10)));
+    }
+
+    #[test]
+    fn stamps_stay_between_the_two_lines() {
+        assert_eq!(started().stamp(ms(100), Some(1_098)), Some(LogTime(1_098)));
+        assert_eq!(started().stamp(ms(100), Some(5_000)), Some(LogTime(1_105)));
+        assert_eq!(started().stamp(ms(100), Some(0)), Some(LogTime(1_095)));
+        assert_eq!(started().stamp(ms(100), None), Some(LogTime(1_095)));
+    }
+
+    #[test]
+    fn the_first_stamp_alone_may_jump() {
+        let mut clock = LogClock::new(ms(0));
+        clock.observe_applied(LogTime(1_000), ms(0));
+        assert_eq!(clock.tell(ms(0)), None, "what was replayed is no log time to tell");
+        assert_eq!(clock.stamp(ms(100), None), None);
+        assert_eq!(clock.stamp(ms(100), Some(9_000)), Some(LogTime(9_000)));
+        assert_eq!(clock.stamp(ms(200), Some(99_000)), Some(LogTime(9_105)));
+    }
+
+    #[test]
+    fn even_the_first_stamp_is_not_below_what_was_replayed() {
+        let mut clock = LogClock::new(ms(0));
+        clock.observe_applied(LogTime(1_000), ms(0));
+        assert_eq!(clock.stamp(ms(100), Some(7)), Some(LogTime(1_000)));
+    }
+
+    #[test]
+    fn what_was_replayed_yields_to_the_first_time_received() {
+        let mut clock = LogClock::new(ms(0));
+        clock.observe_applied(LogTime(1_000), ms(0));
+        clock.observe_received(LogTime(1_200), ms(60_000));
+        assert_eq!(clock.stamp(ms(60_000), None), Some(LogTime(1_200)));
+
+        let mut clock = LogClock::new(ms(0));
+        clock.observe_applied(LogTime(1_000), ms(0));
+        clock.observe_received(LogTime(900), ms(60_000));
+        assert_eq!(clock.stamp(ms(60_100), None), Some(LogTime(1_095)));
+    }
+
+    #[test]
+    fn who_received_log_time_does_not_jump() {
+        let mut clock = LogClock::new(ms(0));
+        clock.observe_received(LogTime(1_000), ms(0));
+        assert_eq!(clock.stamp(ms(100), Some(9_000)), Some(LogTime(1_105)));
+        // Replay after that changes nothing.
+        clock.observe_applied(LogTime(500), ms(200));
+        assert_eq!(clock.stamp(ms(200), None), Some(LogTime(1_200)));
+    }
+
+    #[test]
+    fn no_stamp_is_below_what_was_told() {
+        let mut clock = started();
+        assert_eq!(clock.tell(ms(1_000)), Some(LogTime(2_000)));
+        assert_eq!(clock.stamp(ms(1_000), Some(0)), Some(LogTime(2_000)));
+        assert_eq!(clock.stamp(ms(2_000), Some(0)), Some(LogTime(2_950)));
+    }
+
+    #[test]
+    fn what_is_heard_late_does_not_hold_the_time_back() {
+        let mut clock = started();
+        clock.observe_applied(LogTime(1_500), ms(60_000));
+        assert_eq!(clock.stamp(ms(60_000), None), Some(LogTime(58_000)));
+        clock.observe_received(LogTime(58_001), ms(60_000));
+        assert_eq!(clock.stamp(ms(60_000), None), Some(LogTime(58_001)));
+        clock.observe_applied(LogTime(70_000), ms(60_000));
+        assert_eq!(clock.stamp(ms(60_100), None), Some(LogTime(70_095)));
+    }
+
+    #[test]
+    fn reading_the_time_often_does_not_slow_it() {
+        let mut clock = started();
+        for us in (0..1_000_000).step_by(100) {
+            clock.stamp(Duration::from_micros(us), Some(0));
+        }
+        assert_eq!(clock.stamp(ms(1_000), Some(0)), Some(LogTime(1_950)));
+    }
+
+    #[test]
+    fn a_reading_of_the_past_does_not_turn_time_back() {
+        let mut clock = started();
+        assert_eq!(clock.stamp(ms(100), None), Some(LogTime(1_095)));
+        assert_eq!(clock.stamp(ms(50), None), Some(LogTime(1_095)));
+        assert_eq!(clock.stamp(ms(200), None), Some(LogTime(1_190)));
+    }
+
+    #[test]
+    fn the_end_of_time_is_no_panic() {
+        let mut clock = LogClock::new(ms(0));
+        clock.observe_received(LogTime(u64::MAX), ms(0));
+        let end = Some(LogTime(u64::MAX));
+        assert_eq!(clock.tell(Duration::MAX), end);
+        assert_eq!(clock.stamp(Duration::MAX, Some(u64::MAX)), end);
+        assert_eq!(clock.stamp(Duration::MAX, None), end);
+    }
+}

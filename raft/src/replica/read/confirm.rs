@@ -1,0 +1,159 @@
+//! The quorum check for linearizable reads (D6): its conditions, which bypass openraft's core on both
+//! sides.
+//!
+//! ```text
+//!   leader with vote V         each voter of the group
+//!     | takes the waiting reads
+//!     | checks itself ------->  ok, if the vote that it has stored is not above V
+//!     | counts: ok from a majority of each set of voters, itself included
+//!     | serves the reads
+//! ```
+//!
+//! # Why it is correct
+//!
+//! *No leader above V existed when the reads arrived.* Leading with `W > V` takes a majority of votes,
+//! and a vote is persisted before it is granted. Any two majorities share a voter. Had that voter
+//! granted `W` before replying, its stored vote would exceed V and it would have refused; so it grants
+//! `W` after its reply, which came after the reads arrived. Memberships differ by at most one step, and
+//! adjacent ones share a voter too; the check uses the one in effect here when the round begins.
+//!
+//! *So every write acknowledged before the reads arrived was acknowledged by V or below V.* Those below
+//! V precede V's first entry in its log, because a leader has all earlier committed entries, and
+//! [`Shard::quorum_check`] requires an entry of V itself to be applied. V applied its own writes before
+//! acknowledging them; this very process must also be the one that leads with V, since it may have to
+//! reapply what an earlier process applied. Reads run after the round, so there is nothing more to wait
+//! for.
+//!
+//! *A peer that has just restarted* may reply: votes are durable before they are granted, so its
+//! recovered vote is no lower. A peer refuses if its replica is not open, is being repaired, has
+//! stopped, belongs to another attempt or has never voted.
+
+use std::collections::BTreeSet;
+
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use steadfast_codec::types::{NodeId, ReplicaId, Vote};
+
+use crate::replica::network::Moment;
+use crate::replica::{Shard, types};
+
+/// A leader's request that its voters confirm its vote.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuorumCheck {
+    /// The vote that it leads with.
+    pub vote: Vote,
+    /// Who must confirm it: a majority of each set.
+    voters: Vec<BTreeSet<ReplicaId>>,
+    /// The voters that have confirmed.
+    confirmed_by: BTreeSet<ReplicaId>,
+}
+
+impl Shard {
+    /// Returns the check to send to the peers. `None`: this replica cannot be confirmed this way.
+    pub fn quorum_check(&self) -> Option<QuorumCheck> {
+        if self.halted().is_some() {
+            return None;
+        }
+        let stored = self.log().state().vote?;
+        let applied = self.content().position?;
+        let metrics = self.inner.metrics.borrow_watched();
+        let leads = metrics.state == ServerState::Leader && types::vote(&metrics.vote) == stored;
+        let own = stored.committed && stored.term.leader == self.me();
+        if !leads || !own || applied.term != stored.term {
+            return None;
+        }
+        let sets = metrics.membership_config.membership().get_joint_config();
+        let voters = sets.iter().map(|set| set.iter().copied().map(ReplicaId).collect()).collect();
+        Some(QuorumCheck { vote: stored, voters, confirmed_by: BTreeSet::from([self.me()]) })
+    }
+
+    /// Returns whether this replica is its own majority, and so needs no round.
+    pub(crate) fn confirms_itself(&self) -> bool {
+        let metrics = self.inner.server_metrics.borrow_watched();
+        let sets = metrics.membership_config.membership().get_joint_config();
+        let is_alone = sets.iter().all(|set| set.len() == 1);
+        drop(metrics);
+        is_alone && self.quorum_check().is_some_and(|check| check.is_confirmed())
+    }
+
+    /// Returns whether a majority has acknowledged a message from this replica that was sent after a
+    /// moment accepted by `counts`.
+    pub fn is_followed(&self, counts: impl Fn(Moment) -> bool) -> bool {
+        let Some(mut quorum_check) = self.quorum_check() else { return false };
+        for voter in quorum_check.others(self.me()) {
+            if self.inner.network.support().newest(voter, quorum_check.vote).is_some_and(&counts) {
+                quorum_check.confirm(voter);
+            }
+        }
+        quorum_check.is_confirmed()
+    }
+
+    /// Returns whether the replica `to` is this one and has voted for nobody above `vote`.
+    pub fn confirms(&self, to: ReplicaId, vote: Vote) -> bool {
+        let stored = self.log().state().vote;
+        to == self.me() && self.halted().is_none() && stored.is_some_and(|stored| stored <= vote)
+    }
+}
+
+impl QuorumCheck {
+    /// Returns the other voters.
+    pub fn others(&self, me: ReplicaId) -> BTreeSet<ReplicaId> {
+        self.voters.iter().flatten().copied().filter(|&voter| voter != me).collect()
+    }
+
+    /// Returns whether this node's confirmation would complete the quorum.
+    pub fn needs_only(&self, node: NodeId) -> bool {
+        let counts = |voter: &&ReplicaId| voter.node() == node || self.confirmed_by.contains(voter);
+        self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(counts).count())
+    }
+
+    /// Counts a voter.
+    pub fn confirm(&mut self, voter: ReplicaId) {
+        self.confirmed_by.insert(voter);
+    }
+
+    /// Returns whether a majority of each set of voters has confirmed it.
+    pub fn is_confirmed(&self) -> bool {
+        self.voters.iter().all(|set| set.len() / 2 < set.intersection(&self.confirmed_by).count())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::types::{NodeId, Term};
+
+    use super::*;
+
+    fn replica(node: u32) -> ReplicaId {
+        ReplicaId::new(NodeId(node), 1)
+    }
+
+    fn quorum_check(sets: &[&[u32]], confirmed_by: &[u32]) -> QuorumCheck {
+        let set = |nodes: &[u32]| nodes.iter().copied().map(replica).collect();
+        QuorumCheck {
+            vote: Vote { term: Term { number: 1, leader: replica(1) }, committed: true },
+            voters: sets.iter().map(|nodes| set(nodes)).collect(),
+            confirmed_by: set(confirmed_by),
+        }
+    }
+
+    #[test]
+    fn a_majority_of_each_set_confirms() {
+        for (sets, by, expected) in [
+            (&[&[1, 2, 3][..]][..], &[1][..], false),
+            (&[&[1, 2, 3]], &[1, 3], true),
+            (&[&[1, 2, 3]], &[1, 4, 5], false),
+            (&[&[1, 2, 3, 4]], &[1, 2], false),
+            (&[&[1]], &[1], true),
+            // Joint: the old three and the new three, which share one.
+            (&[&[1, 2, 3], &[1, 4, 5]], &[1, 2], false),
+            (&[&[1, 2, 3], &[1, 4, 5]], &[1, 4], false),
+            (&[&[1, 2, 3], &[1, 4, 5]], &[1, 2, 4], true),
+            // A leader that is about to leave does not count for the new set.
+            (&[&[1, 2, 3], &[2, 3, 4]], &[1, 2], false),
+            (&[&[1, 2, 3], &[2, 3, 4]], &[1, 2, 4], true),
+        ] {
+            assert_eq!(quorum_check(sets, by).is_confirmed(), expected, "{sets:?} by {by:?}");
+        }
+    }
+}

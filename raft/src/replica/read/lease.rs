@@ -1,0 +1,138 @@
+//! Lease reads (D6): a leader recently acknowledged by a majority needs no quorum check.
+//!
+//! A follower that accepts a leader's message grants it a lease, during which it neither votes for
+//! another node nor campaigns. So once a majority has acknowledged messages sent at `t`, no other
+//! leader exists before `t + lease`, provided that clocks run at nearly the same rate:
+//!
+//! ```text
+//!   leader     t: sent ............. 2/3 lease |  confirms from here on
+//!   followers     | taken ............................... one lease |  may vote
+//! ```
+//!
+//! # Assumptions
+//!
+//! 1. *The shortest lease counts.* Nodes announce theirs in the handshake, before any of their
+//!    acknowledgements can arrive. A voter that announced none grants none.
+//! 2. *Monotonic clocks* of two nodes may differ in rate by up to a third.
+//! 3. *Suspension is detected.* A suspended machine's monotonic clock stops while its boottime
+//!    advances. The difference is read before and after the check; acknowledgements of messages sent
+//!    before it last changed are ignored. A pause that a hypervisor hides from both clocks goes
+//!    undetected: the one assumption that other kinds of read do not make.
+//! 4. *Restarts honour leases*: see [`crate::replica::election::campaign`].
+//! 5. *Transfers end the lease.* The successor's election overrides the voters' leases, so the check
+//!    goes through openraft, in message order: a leader that has named a successor refuses
+//!    permanently from then on.
+//! 6. *An acknowledgement counts for the message that it answers.* openraft's clock may run ahead of
+//!    that, so ours must agree: see [`crate::replica::network::AckTimes`].
+//!
+//! Where the lease cannot be established, the read falls back to a full quorum check. Drift beyond 2 and hidden pauses
+//! go undetected.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use openraft::LinearizerOption;
+use tokio::time::Instant;
+
+use super::shared_answer::SharedAnswers;
+use crate::mutant::Mutant;
+use crate::replica::Shard;
+use crate::sys::clock::Clock;
+
+/// Two clocks read in sequence give an inexact difference. A suspension this short is well within the
+/// remaining third of the lease.
+const SLEEP_UNSEEN_MAX: Duration = Duration::from_millis(2);
+
+/// Tells whether the machine was suspended.
+#[derive(Debug)]
+pub struct SuspendDetector {
+    clock: Arc<dyn Clock>,
+    seen: Mutex<Seen>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    /// Boottime less monotonic time: the time spent suspended.
+    slept: Duration,
+    /// When that was measured.
+    at: Instant,
+}
+
+impl SuspendDetector {
+    /// Starts to watch.
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        let seen = Seen { slept: slept(&*clock), at: Instant::now() };
+        Self { clock, seen: Mutex::new(seen) }
+    }
+
+    /// Returns an instant since which the machine has not been suspended.
+    pub fn since(&self) -> Instant {
+        let slept = slept(&*self.clock);
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        if SLEEP_UNSEEN_MAX < seen.slept.abs_diff(slept) {
+            *seen = Seen { slept, at: Instant::now() };
+        }
+        seen.at
+    }
+}
+
+fn slept(clock: &dyn Clock) -> Duration {
+    let monotonic = clock.monotonic();
+    clock.boottime().saturating_sub(monotonic)
+}
+
+/// Checks the lease of a replica.
+#[derive(Debug)]
+pub struct Lease {
+    /// Whose lease.
+    pub shard: Shard,
+    /// Detects whether the lease clock was suspended.
+    pub wakefulness: SuspendDetector,
+}
+
+impl Lease {
+    /// Answers lease checks until the shard stops. If the lease holds, the local state reflects every
+    /// write acknowledged before the check.
+    pub async fn run(self, mut asked: SharedAnswers<bool>) {
+        while let Some(waiting) = asked.next().await {
+            let holds = self.holds().await;
+            waiting.answer(&holds);
+        }
+    }
+
+    async fn holds(&self) -> bool {
+        if Mutant::LeaseTooLong.is_on() {
+            // openraft would refuse a lease this long, so it is bypassed.
+            return self.shard.is_followed(|moment| moment.at.elapsed() < 10 * self.own());
+        }
+        let awake_since = self.wakefulness.since();
+        let Some(age_max) = self.age_max(awake_since) else { return false };
+        let option = LinearizerOption::new(Some(age_max), false).with_wait_timeout(Duration::ZERO);
+        let raft = self.shard.raft();
+        let Ok(linearizer) = raft.get_read_linearizer(option).await else { return false };
+        if !self.shard.is_followed(|moment| moment.at.elapsed() < age_max) {
+            return false;
+        }
+        // After a suspension since the first check, the acknowledgement may look too recent.
+        if awake_since != self.wakefulness.since() {
+            return false;
+        }
+        let ready = tokio::time::timeout(self.own(), linearizer.await_ready(raft)).await;
+        matches!(ready, Ok(Ok(_)))
+    }
+
+    /// Returns the maximum age of the message that a majority acknowledged. `None`: a voter has not
+    /// announced its lease duration.
+    fn age_max(&self, awake_since: Instant) -> Option<Duration> {
+        let voters = self.shard.voters().concat();
+        let network = &self.shard.inner.network;
+        let leases = voters.into_iter().map(|node| network.lease_of(node, self.own()));
+        let lease = leases.collect::<Option<Vec<_>>>()?.into_iter().min()?;
+        Some((lease * 2 / 3).min(awake_since.elapsed()))
+    }
+
+    /// Returns this replica's lease duration.
+    fn own(&self) -> Duration {
+        self.shard.inner.timers.election_max
+    }
+}

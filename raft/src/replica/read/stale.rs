@@ -1,0 +1,236 @@
+//! Stale reads (D6): any replica serves its local state, and reports a bound on its staleness.
+//!
+//! Clocks are never compared across nodes. The replica records its own time `T`, then asks the leader for a
+//! read index; once that is applied, its state reflects every write acknowledged before `T`. However long the
+//! round trip took, the staleness is `now - T`:
+//!
+//! ```text
+//!   here     T ---------+                            +-- applied -- answer: now - T old
+//!                        \ ReadIndex                / position
+//!   leader                +-- a whole round --------+
+//! ```
+//!
+//! See [`super::read_index`] for the leader's reply and why it suffices.
+//!
+//! The clock is boottime, which runs during suspension, so a suspension correctly adds to the age. A pause
+//! that a hypervisor hides from both clocks is missing from the age too.
+//!
+//! A replica refreshes every [`REFRESH_INTERVAL`] while it serves stale reads. It also refreshes when idle,
+//! less often, so that it knows its age if reads begin after a partition or loss of quorum. Before its first
+//! confirmation it has no age and serves nothing, so until then it refreshes at the active rate.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use steadfast_codec::limits;
+use steadfast_codec::types::Revision;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use crate::replica::Shard;
+use crate::replica::history::History;
+use crate::replica::lookup::{Lookup, Query, ReadFailure};
+use crate::sys::clock::Clock;
+use crate::sys::runtime::watch;
+
+/// Minimum interval between refreshes.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
+/// The same when idle: a tenth of the cost of heartbeats.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the active rate lasts after the last stale read.
+const INTEREST: Duration = Duration::from_secs(3);
+/// Several idle intervals, so that neither a lost refresh nor a burst of writes makes a replica lag. A time, because a
+/// count of entries says little: one holds between a few bytes and a megabyte.
+const CAUGHT_UP_STALENESS_MAX: Duration = Duration::from_secs(5);
+/// A few refreshes at the active rate.
+const IN_STEP_STALENESS_MAX: Duration = Duration::from_millis(200);
+
+/// A replica's known bound on its own staleness.
+#[derive(Debug)]
+pub struct Freshness {
+    clock: Arc<dyn Clock>,
+    known: watch::Sender<Known>,
+    /// Until when to refresh at the active rate.
+    wanted_until: Mutex<Option<Instant>>,
+    wanted: Notify,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Known {
+    /// The state reflects every write that was acknowledged before this boottime. Never decreases.
+    fresh_at: Option<Duration>,
+    /// Refreshes started.
+    begun: u64,
+    /// Refreshes finished, successfully or not.
+    ended: u64,
+}
+
+impl Freshness {
+    /// Creates the state of a new replica, whose age is unknown.
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            clock,
+            known: watch::Sender::default(),
+            wanted_until: Mutex::default(),
+            wanted: Notify::new(),
+        }
+    }
+
+    fn fresh_at(&self) -> Option<Duration> {
+        self.known.borrow().fresh_at
+    }
+
+    /// Returns how old the state is at most.
+    fn staleness(&self) -> Option<Duration> {
+        Some(self.age(self.fresh_at()?))
+    }
+
+    /// Returns the time since a boottime, rounded up to milliseconds: at least 1 ms.
+    fn age(&self, fresh_at: Duration) -> Duration {
+        let age = self.clock.boottime().saturating_sub(fresh_at);
+        let whole = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        Duration::from_millis(whole.saturating_add(1))
+    }
+
+    /// Records a stale read.
+    fn want(&self) {
+        let until = Instant::now() + INTEREST;
+        *self.wanted_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+        self.wanted.notify_one();
+    }
+
+    fn is_wanted(&self) -> bool {
+        let until = *self.wanted_until.lock().unwrap_or_else(PoisonError::into_inner);
+        until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Waits for the end of a refresh that begins after this call.
+    async fn refreshed(&self) {
+        let mut known = self.known.subscribe();
+        let begun = known.borrow().begun;
+        // The sender lives as long as this does.
+        known.wait_for(|known| begun < known.ended).await.ok();
+    }
+}
+
+impl Shard {
+    /// Reads the local state if it is no staler than `max`, and returns its maximum age along with the result.
+    pub async fn read_stale(
+        &self,
+        query: &Query,
+        max: Option<Duration>,
+        deadline: Instant,
+    ) -> Result<(Lookup, Duration), ReadFailure> {
+        self.stale(|| self.look_up(query, deadline), max, deadline).await
+    }
+
+    /// Runs `look` on the local state if it is no staler than `max`, and returns the result and the maximum
+    /// age. Tries one refresh if needed.
+    pub(crate) async fn stale<T, F: Future<Output = Result<T, ReadFailure>>>(
+        &self,
+        look: impl Fn() -> F,
+        max: Option<Duration>,
+        deadline: Instant,
+    ) -> Result<(T, Duration), ReadFailure> {
+        self.inner.freshness.want();
+        if let Some(answer) = self.if_fresh(&look, max).await? {
+            return Ok(answer);
+        }
+        // At the deadline, use whatever freshness was reached.
+        drop(timeout_at(deadline, self.inner.freshness.refreshed()).await);
+        let answer = self.if_fresh(&look, max).await?;
+        answer.ok_or_else(|| ReadFailure::TooStale(self.inner.freshness.staleness()))
+    }
+
+    /// Whether the replica has applied all that its leader had committed [`CAUGHT_UP_STALENESS_MAX`] ago, or at any
+    /// time since. Never before the leader has confirmed its state once since the start.
+    pub fn is_caught_up(&self) -> bool {
+        self.inner.freshness.staleness().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
+    }
+
+    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. It is refreshed more often for a while, so
+    /// that the next call can tell.
+    pub fn is_in_step(&self) -> bool {
+        if self.leads() {
+            return true;
+        }
+        self.inner.freshness.want();
+        self.inner.freshness.staleness().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
+    }
+
+    /// Returns the replica's recent events, unless it has halted or fallen behind its leader.
+    pub fn history(&self) -> Option<Arc<History>> {
+        let is_fresh = self.inner.freshness.staleness()? <= limits::WATCH_STALENESS_MAX;
+        (is_fresh && self.halted().is_none()).then(|| Arc::clone(&self.inner.replica.history))
+    }
+
+    /// Waits until the local state reaches this revision.
+    pub async fn applied_at_least(
+        &self,
+        wanted: Revision,
+        deadline: Instant,
+    ) -> Result<(), ReadFailure> {
+        let mut progress = self.progress();
+        let reached = progress.wait_for(|progress| wanted <= progress.applied);
+        match timeout_at(deadline, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_closed)) => Err(ReadFailure::Halted),
+            Err(_elapsed) => {
+                let applied = self.content().state.applied();
+                Err(ReadFailure::Behind { applied, wanted })
+            }
+        }
+    }
+
+    async fn if_fresh<T, F: Future<Output = Result<T, ReadFailure>>>(
+        &self,
+        look: &impl Fn() -> F,
+        max: Option<Duration>,
+    ) -> Result<Option<(T, Duration)>, ReadFailure> {
+        if self.halted().is_some() {
+            return Err(ReadFailure::Halted);
+        }
+        // Before the lookup: a refresh that ends meanwhile is not reflected in the result.
+        let Some(fresh_at) = self.inner.freshness.fresh_at() else { return Ok(None) };
+        let found = look().await?;
+        let age = self.inner.freshness.age(fresh_at);
+        Ok(max.is_none_or(|max| age <= max).then_some((found, age)))
+    }
+
+    /// Asks the leader once, and waits until its answer is applied here.
+    async fn refresh(&self) {
+        let freshness = &self.inner.freshness;
+        let asked_at = freshness.clock.boottime();
+        freshness.known.send_modify(|known| known.begun += 1);
+        let mut fresh_at = None;
+        if let Some(index) = self.ask_index().await {
+            let mut applied = self.progress();
+            let waited = applied.wait_for(|progress| index.is_reached(progress)).await;
+            fresh_at = waited.is_ok().then_some(asked_at);
+        }
+        freshness.known.send_modify(|known| {
+            known.ended += 1;
+            known.fresh_at = known.fresh_at.max(fresh_at);
+        });
+    }
+}
+
+/// Refreshes the replica, more often while it serves stale reads, until the shard stops.
+pub async fn run(shard: Shard) {
+    let freshness = &shard.inner.freshness;
+    loop {
+        let began = Instant::now();
+        shard.refresh().await;
+        // With no known age, refresh at once: quorum may be lost soon after the start.
+        if !freshness.is_wanted() && freshness.staleness().is_some() {
+            // At the same moment as the node's other replicas: they share packets, and the leader's round.
+            let past_ns = freshness.clock.boottime().as_nanos() % IDLE_INTERVAL.as_nanos();
+            let idle = timeout(
+                IDLE_INTERVAL - Duration::from_nanos_u128(past_ns),
+                freshness.wanted.notified(),
+            );
+            drop(idle.await);
+        }
+        sleep_until(began + REFRESH_INTERVAL).await;
+    }
+}

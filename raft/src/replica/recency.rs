@@ -1,0 +1,60 @@
+//! When a replica's keys were last used, in log time, so that a node can tell which of its shards has the cold keys.
+//!
+//! The replicated use counts cannot: they age with the shard's own traffic, so an idle shard looks fresh for ever. This
+//! table is local and only steers budgets, so replicas need not agree on it. Keys that share a slot look as recent as
+//! the most recent of them.
+
+use steadfast_codec::types::LogTime;
+
+/// The precision of times. 32 bits of it last four years.
+const TICK_MS: u64 = 32;
+const SLOTS_MIN: usize = 1 << 10;
+/// Most keys for each slot.
+const KEYS_PER_SLOT_MAX: usize = 2;
+
+/// Times of last use, by the hashes of keys. Empty until eviction is in force.
+#[derive(Debug, Default)]
+pub(super) struct Recency {
+    /// When the first use was noted.
+    start: LogTime,
+    /// Ticks since then, from 1. The length is a power of two.
+    slots: Vec<u32>,
+}
+
+impl Recency {
+    /// Notes uses at `now`, in a shard of so many keys.
+    pub(super) fn note(&mut self, hashes: impl Iterator<Item = u32>, now: LogTime, keys: usize) {
+        if self.slots.is_empty() {
+            (self.start, self.slots) = (now, vec![0; SLOTS_MIN]);
+        }
+        while self.slots.len() * KEYS_PER_SLOT_MAX < keys {
+            self.slots.extend_from_within(..);
+        }
+        let ticks = now.0.saturating_sub(self.start.0) / TICK_MS + 1;
+        let (ticks, mask) = (u32::try_from(ticks).unwrap_or(u32::MAX), self.slots.len() - 1);
+        hashes.for_each(|hash| self.slots[hash as usize & mask] = ticks);
+    }
+
+    /// Returns how long the key with this hash has been unused: `u64::MAX` if no use was ever noted.
+    pub(super) fn idle_ms(&self, hash: u32, now: LogTime) -> u64 {
+        match self.slots.get(hash as usize & self.slots.len().wrapping_sub(1)) {
+            None | Some(0) => u64::MAX,
+            Some(ticks) => now.0.saturating_sub(self.start.0 + u64::from(ticks - 1) * TICK_MS),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_of_use_outlast_the_growth_of_the_table() {
+        let mut recency = Recency::default();
+        assert_eq!(recency.idle_ms(5_000, LogTime(900)), u64::MAX);
+        recency.note([5_000].into_iter(), LogTime(1_000), 1);
+        recency.note([7].into_iter(), LogTime(1_640), 100_000);
+        let idle = [5_000, 7, 8].map(|hash| recency.idle_ms(hash, LogTime(2_000)));
+        assert_eq!(idle, [1_000, 360, u64::MAX]);
+    }
+}

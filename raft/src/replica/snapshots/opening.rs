@@ -1,0 +1,204 @@
+//! Recovery of a shard at startup.
+//!
+//! The log after the snapshot is replayed before the shard serves requests.
+//!
+//! openraft would do so as well: 64 entries at a time, on the thread that serves requests, and for one shard
+//! after the other. Here the shards of a node do it side by side.
+//!
+//! A stopped node's replica is read the same way: its newest intact snapshot, then the log above it.
+
+use std::io;
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{GroupId, LogPosition};
+
+use super::{ShardSnapshots, load};
+use crate::replica::content::Content;
+use crate::replica::log::to_raft;
+use crate::replica::snapshots::compaction::SnapshotQueue;
+use crate::snapshot::{SnapshotError, Snapshots};
+use crate::wal::{LogClosed, LogEntry, StoredLog};
+
+/// What a shard starts with.
+#[derive(Debug)]
+pub enum Found {
+    /// A snapshot, or none where none is needed, and the log that follows it.
+    Content(Box<Content>),
+    /// The log was purged, and no matching snapshot is readable: fetch one from a peer.
+    Missing,
+}
+
+/// Why a shard could not be opened. Nothing was deleted.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// An I/O error, possibly transient.
+    #[error(
+        "the snapshots of {group} cannot be read: {source}; nothing was changed; check the disk and start again"
+    )]
+    Io {
+        /// Whose they are.
+        group: GroupId,
+        /// What the disk said.
+        source: io::Error,
+    },
+    /// The data is unusable by this process; retrying will not help.
+    #[error("the stored data of {group} cannot be used: {source}; nothing was changed; {advice}")]
+    Unfit {
+        /// Whose it is.
+        group: GroupId,
+        /// What is wrong with it.
+        source: io::Error,
+        /// What to do.
+        advice: &'static str,
+    },
+}
+
+impl OpenError {
+    /// Separates transient from permanent errors.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "what a system may say has no end")]
+    pub(super) fn of(group: GroupId, source: io::Error) -> Self {
+        let advice = match source.kind() {
+            io::ErrorKind::Unsupported => "start this node with the build that wrote it",
+            io::ErrorKind::InvalidData => {
+                "do not repair it: start a new node on an empty directory and replace this one"
+            }
+            _ if source.get_ref().is_some_and(|inner| inner.is::<LogClosed>()) => {
+                "start the node again"
+            }
+            _ => return Self::Io { group, source },
+        };
+        Self::Unfit { group, source, advice }
+    }
+}
+
+impl ShardSnapshots {
+    /// Picks the newest intact snapshot that the log continues from, removes damaged ones, starts the log
+    /// there, and applies committed entries. Loads are queued: loading all of a node's snapshots at once
+    /// would need far more memory than the resulting states.
+    pub async fn open(&self, turns: &SnapshotQueue) -> Result<Found, OpenError> {
+        let refuse = |source| OpenError::of(self.group, source);
+        for position in self.list().await.map_err(refuse)? {
+            if !self.log.follows(Some(position)) {
+                continue;
+            }
+            let turn = turns.loading().await;
+            let loaded = self.load_at(position).await;
+            drop(turn);
+            match loaded {
+                Ok(content) => {
+                    return self.start(content).await.map_err(refuse);
+                }
+                Err(SnapshotError::Io(source)) => return Err(refuse(source)),
+                Err(error @ SnapshotError::Damaged { .. }) => {
+                    tracing::error!(%error, "damaged snapshot removed; trying an older one");
+                    self.remove(position).await.map_err(refuse)?;
+                }
+            }
+        }
+        if !self.log.follows(None) {
+            return Ok(Found::Missing);
+        }
+        self.log.note_snapshot(None, 0).await.map_err(|closed| refuse(closed.into()))?;
+        self.start(Content::default()).await.map_err(refuse)
+    }
+
+    async fn start(&self, content: Content) -> io::Result<Found> {
+        self.log.start_from(content.position).await?;
+        Ok(Found::Content(Box::new(self.replay(content).await?)))
+    }
+}
+
+impl Content {
+    /// Applies entries, the first of which has the index `from`. Returns the index after the last.
+    pub(super) fn follow(&mut self, from: u64, entries: Vec<LogEntry>) -> io::Result<u64> {
+        let mut next = from;
+        for entry in entries {
+            if entry.position.index != next {
+                break;
+            }
+            let entry = to_raft(entry)?;
+            self.apply(&entry.log_id, &entry.payload, None)?;
+            next += 1;
+        }
+        if next == from {
+            let what = format!("entry {from} of the log is missing");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        }
+        Ok(next)
+    }
+}
+
+impl ShardSnapshots {
+    /// Applies the entries after `content` that are known to be committed.
+    pub(super) async fn replay(&self, mut content: Content) -> io::Result<Content> {
+        let state = self.log.state();
+        let end = state.committed.min(state.last).map_or(0, |last| last.index + 1);
+        let mut next = content.position.map_or(0, |position| position.index + 1);
+        while next < end {
+            let entries = self.log.entries(next..end, limits::REPLAY_BYTES).await?;
+            let follow = move || content.follow(next, entries).map(|next| (content, next));
+            (content, next) = self.run::<_, io::Error, _>(follow).await?;
+        }
+        Ok(content)
+    }
+}
+
+/// What a replica held when its node stopped.
+#[derive(Debug)]
+pub struct Stored {
+    /// The state, and the last entry that it reflects.
+    pub content: Content,
+    /// The last entry that the replica knew to be committed.
+    pub committed: Option<LogPosition>,
+    /// How many entries of its log come after that one. They may be on a majority or only on this replica;
+    /// some may have been discarded since.
+    pub uncommitted: u64,
+    /// Snapshots that are newer and damaged.
+    pub damaged: Vec<String>,
+}
+
+impl Stored {
+    /// Returns the last position known to be committed in `group`, without loading the replica.
+    pub fn reach(
+        store: &dyn Snapshots,
+        log: &StoredLog,
+        group: GroupId,
+    ) -> io::Result<Option<LogPosition>> {
+        Ok(log.state(group).committed.max(store.list(group)?.first().copied()))
+    }
+
+    /// Reads a replica, including entries not known to be committed if `all` is set. `None`: its log
+    /// continues from a missing or damaged snapshot.
+    pub fn read(
+        store: &dyn Snapshots,
+        log: &StoredLog,
+        group: GroupId,
+        all: bool,
+    ) -> Result<Option<Self>, OpenError> {
+        let refuse = |source| OpenError::of(group, source);
+        let mut damaged = Vec::new();
+        let listed = store.list(group).map_err(refuse)?;
+        for snapshot in listed.into_iter().map(Some).chain([None]) {
+            let Some(after) = log.after(group, snapshot) else { continue };
+            let loaded = snapshot.map(|at| load(&mut *store.read(group, at)?)).transpose();
+            let mut content = match loaded {
+                Ok(content) => content.unwrap_or_default(),
+                Err(SnapshotError::Io(source)) => return Err(refuse(source)),
+                Err(error @ SnapshotError::Damaged { .. }) => {
+                    damaged.push(error.to_string());
+                    continue;
+                }
+            };
+            let committed = log.state(group).committed.max(snapshot);
+            let known = committed.map_or(0, |at| at.index + 1).clamp(after.start, after.end);
+            let (mut next, end) = (after.start, if all { after.end } else { known });
+            while next < end {
+                let entries = log.entries(group, next..end, limits::REPLAY_BYTES);
+                next = content.follow(next, entries.map_err(refuse)?).map_err(refuse)?;
+            }
+            let uncommitted = after.end - known;
+            return Ok(Some(Self { content, committed, uncommitted, damaged }));
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,7 @@
+//! The write path of a leader: admission, batching, scripts and eviction, up to the proposal.
+
+pub mod capacity;
+pub mod eviction;
+pub mod pacer;
+pub mod propose;
+pub mod scripts;

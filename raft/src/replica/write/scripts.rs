@@ -1,0 +1,110 @@
+//! Scripts run before their entry is proposed; the log stores their effects.
+//!
+//! The effects are only valid for the state that the entry is applied to. A shard has one entry in flight
+//! ([`super::propose`]), and nothing else in the log changes the state. So the leader's copy is that state once it has
+//! applied an entry of its own term: the first, appended on election, follows all earlier ones. If the leader has
+//! changed by the time the entry is submitted, openraft rejects it.
+//!
+//! Writes to the shard wait meanwhile, so a script first gets only a brief run. One that needs more is tried on a copy
+//! of the state while writes go on ([`Shard::try_scripts`]), and is proposed again only if it ends there. So an endless
+//! script delays others by the brief run alone.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use steadfast_codec::limits;
+use steadfast_state::commands::limit::SCRIPTS_TIME as BUSY;
+use steadfast_state::commands::script::{SLOW, Script, Stage};
+use steadfast_state::entry::call::{Batch, Output, ScriptTime};
+use steadfast_state::entry::{Command, Entry};
+use steadfast_state::machine::effects::{Effects, ScriptReply};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::propose::ProposeLoop;
+use crate::replica::Shard;
+use crate::replica::types::{self, LeaderId};
+
+/// The error for scripts that would grow the data on a full node.
+const FULL: &str =
+    "OOM command not allowed: the memory of the leader is full; the script has changed nothing";
+/// The error for scripts that would grow one key past its share of memory.
+const KEY_FULL: &str = "OOM command not allowed: a key may not grow past a quarter of memory_max where keys are evicted; the script has changed nothing";
+/// How long a new leader may take to apply what its predecessors left.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl ProposeLoop {
+    /// Runs the scripts of an entry. `None`: this replica does not lead, or not surely.
+    pub(crate) async fn run_scripts(
+        &self,
+        entry: Entry,
+        leader: Option<&LeaderId>,
+    ) -> Option<Effects> {
+        let term = types::term(leader?);
+        let mut progress = self.replica.progress();
+        let is_current = progress.wait_for(|it| it.position.is_some_and(|it| it.term == term));
+        timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok()?;
+        let mut state = self.replica.read().state.clone();
+        let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
+        let evictable_bytes = capacity.evictable_bytes(&state);
+        let run = move || {
+            let mut budget = steadfast_lua::Budget::started(limits::SCRIPTS_TIME_MAX);
+            let mut run = |script: &Script<'_>, stage: Stage| {
+                if budget.is_spent() {
+                    return (Err(BUSY.into()), stage);
+                }
+                let (result, stage) = steadfast_lua::run(script, stage);
+                let is_full = capacity.lacks(stage.bytes().saturating_sub(bytes), evictable_bytes);
+                let key_bytes_max = capacity.key_bytes_max();
+                let result = match () {
+                    // It may have been about to delete what it has written.
+                    () if result == Err(SLOW.into()) => result,
+                    () if is_full => Err(FULL.into()),
+                    () if key_bytes_max.is_some_and(|max| max < stage.grown_key_bytes()) => {
+                        Err(KEY_FULL.into())
+                    }
+                    () => result,
+                };
+                (result, stage)
+            };
+            Ok::<_, io::Error>(state.run_scripts(entry, &mut run))
+        };
+        let effects = self.replica.thread().run(run).await;
+        effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
+    }
+}
+
+impl Shard {
+    /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the command to
+    /// propose in its place. `None`: other trials took until the deadline.
+    pub async fn try_scripts(&self, mut batch: Box<Batch>, deadline: Instant) -> Option<Command> {
+        let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
+        let turn = turn.await.ok()?;
+        let mut state = self.content().state.clone();
+        // As a transaction it would have one reply, which does not say which script failed.
+        let commands = vec![Command::Run(Batch { is_transaction: false, ..*batch.clone() }.into())];
+        let entry = Entry { stamp: state.now(), expired_max: 0, eviction: None, commands };
+        let trial = self.inner.replica.thread().run(move || {
+            // Held here, because the work goes on if its client disconnects.
+            let _turn = turn;
+            let mut budget = steadfast_lua::Budget::started(limits::SCRIPTS_TIME_MAX);
+            let mut run = |script: &Script<'_>, stage: Stage| {
+                if budget.is_spent() {
+                    (Err(BUSY.into()), stage)
+                } else {
+                    steadfast_lua::run(script, stage)
+                }
+            };
+            Ok::<_, io::Error>(state.run_scripts(entry, &mut run).script_replies)
+        });
+        let replies = trial.await.expect("a panic in a trial is one of its request");
+        let timed_out = steadfast_lua::timed_out().0;
+        let outputs = replies.iter().flatten().flat_map(ScriptReply::outputs);
+        let failed = outputs.enumerate().filter_map(|(at, output)| {
+            let Output::Failed(why) = output else { return None };
+            (*why == timed_out || why == BUSY).then(|| (at, why.clone()))
+        });
+        batch.script_time = ScriptTime::Tried(failed.collect());
+        Some(Command::Run(batch))
+    }
+}

@@ -1,0 +1,436 @@
+//! Operations called by name, and waits for keys. Writes go through the log, reads do not. A client
+//! can wait for a key at any node with a replica of its shard.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use rand::RngExt as _;
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Release, Revision, ShardId, Slot};
+use steadfast_state::commands::key::delete::DELPREFIX;
+use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
+use steadfast_state::commands::key::sort;
+use steadfast_state::commands::{self, Failure, limit};
+use steadfast_state::entry::Command;
+use steadfast_state::entry::access::Rights;
+use steadfast_state::entry::call::{Batch, Call, Output, Published};
+use steadfast_state::permissions::{Denied, Need, Permission};
+use tokio::time::Instant;
+
+use crate::node::api::{
+    Answer, Bound, Consistency, Elsewhere, Guarantee, Operation, OutputsAnswer, Query, Refusal,
+    RequestError, Route, WriteAnswer, WriteResult,
+};
+use crate::replica::Shard;
+use crate::replica::waits::KeyWait;
+use crate::service::Node;
+use crate::service::pubsub::Interest;
+use crate::sys::runtime;
+
+/// Redis's error for keys in different slots.
+pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// A key as [`Node::watch`] saw it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Watched {
+    /// The key.
+    pub key: Key,
+    /// Its revision; 0 if it was missing.
+    revision: Revision,
+    /// The revision of its shard.
+    since: Revision,
+}
+
+/// How a transaction ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Transacted {
+    /// It ran, and these are the replies of its calls.
+    Ran(Vec<Output>),
+    /// A watched key had changed, so nothing ran.
+    WatchedKeyChanged,
+    /// A call exceeded a [limit], so nothing changed. The error begins with `EXECABORT`.
+    Aborted(Failure),
+}
+
+/// How many keys with a prefix were deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PrefixDeleted {
+    /// So many in all.
+    pub deleted: u64,
+    /// Whether none was left when each shard was last asked. If not, the same request goes on.
+    pub complete: bool,
+}
+
+/// Why a deletion by prefix failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PrefixError {
+    /// No step was applied.
+    #[error("{0}")]
+    NotApplied(RequestError),
+    /// A step was applied, or may have been, whatever the error says about the last one (D7).
+    #[error("{0}")]
+    Interrupted(RequestError),
+}
+
+/// Where to wait for a key.
+#[derive(Debug)]
+pub enum Waiting {
+    /// Here: a place in the key's line.
+    Here(KeyWait),
+    /// No replica is here. Waits are not forwarded: they would tie up the peer connection.
+    Elsewhere(Elsewhere),
+}
+
+impl Node {
+    /// Parses and validates a call from an operation's name and arguments.
+    pub fn parse(&self, name: &[u8], words: Vec<Bytes>) -> Result<Call, Failure> {
+        let unknown = || {
+            let name = name.escape_ascii();
+            Failure(format!("ERR unknown command '{name}'").into())
+        };
+        let (operation, _) = commands::Operation::named(name).ok_or_else(unknown)?;
+        self.call(operation, words)
+    }
+
+    /// Validates a call from an operation's number and arguments.
+    pub fn call(&self, operation: u16, words: Vec<Bytes>) -> Result<Call, Failure> {
+        let call = Call { operation, words };
+        let spec = commands::check(&call, self.release())?;
+        // Before it is measured: a script may be much longer than its name.
+        let call = self.with_function(spec, self.inner.scripts.complete(call))?;
+        let (bytes, bytes_max) = (call.bytes(), limits::TRANSACTION_BYTES_MAX);
+        if bytes_max < bytes {
+            let why = format!("{}{bytes} bytes; one has at most {bytes_max}", limit::COMMAND);
+            return Err(Failure(why.into()));
+        }
+        let Some(first) = call.slot() else {
+            return Err(Failure(format!("ERR '{}' names no key", spec.name).into()));
+        };
+        let is_apart = call.keys().skip(1).any(|key| Slot::of_bytes(key) != first);
+        if (is_apart || spec.keys.sorts) && !self.keeps_keys_together() {
+            if spec.keys.sorts {
+                sort::check_patterns(&call.words, first)?;
+            }
+            if is_apart {
+                return Err(CROSSSLOT.into());
+            }
+        }
+        Ok(sort::reading(call))
+    }
+
+    /// Whether one shard has all keys, so that any can change atomically. False for clients that
+    /// route by slot themselves.
+    pub fn keeps_keys_together(&self) -> bool {
+        self.route == Route::Proxy
+            && self.inner.replicas.data_shards().is_ok_and(|shards| shards.len() == 1)
+    }
+
+    /// Returns which shard should own each slot, as of now. None does while the map is not known.
+    pub fn slot_map(&self) -> impl Fn(Slot) -> Option<ShardId> + use<> {
+        let table = self.inner.ctx.table();
+        move |slot| table.shard_of(slot)
+    }
+
+    /// Runs parsed calls atomically on one shard, and leaves `calls` as it was. If all are reads,
+    /// `consistency` applies, and as many are answered as fit into one answer, at least one.
+    pub async fn run(
+        &self,
+        calls: &mut Vec<Call>,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<OutputsAnswer, RequestError> {
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        let rights = self.permit_calls(calls)?;
+        let taken = std::mem::take(calls);
+        let operation = if taken.iter().any(Call::writes) {
+            Operation::Write(Command::Run(self.batch(taken, rights).into()))
+        } else {
+            Operation::Read { query: Query::Run(taken), consistency }
+        };
+        let answer = self.inner.router.serve(&operation, self.route, deadline).await;
+        if let Operation::Write(Command::Run(batch)) = operation {
+            *calls = batch.calls;
+        } else if let Operation::Read { query: Query::Run(taken), .. } = operation {
+            *calls = taken;
+        }
+        Ok(self.published(outputs(answer?)).await)
+    }
+
+    /// Checks calls against the caller's rights, and returns those if scripts need them at the leader.
+    fn permit_calls(&self, calls: &[Call]) -> Result<Option<Rights>, Denied> {
+        let checked = self.permit(|rights| {
+            calls.iter().try_for_each(|call| rights.check_call(call))?;
+            Ok(calls.iter().any(|call| call.script().is_some()).then(|| rights.clone()))
+        });
+        checked.map(Option::flatten)
+    }
+
+    /// Publishes the messages of scripts, and returns the answers without them.
+    async fn published(&self, mut answer: OutputsAnswer) -> OutputsAnswer {
+        for output in answer.outputs.iter_mut().flatten() {
+            if matches!(output, Output::Failed(why) if why.starts_with("NOPERM")) {
+                self.report(&Denied::Key("EVAL"));
+            }
+            let Output::Publishing(script, messages) = output else { continue };
+            for Published { is_sharded, channel, payload } in messages {
+                let to = if *is_sharded { Interest::ShardChannel } else { Interest::Channel };
+                self.publish(to, channel, payload).await.expect("its name was checked");
+            }
+            *output = std::mem::replace(script, Output::Nil);
+        }
+        answer
+    }
+
+    /// Runs calls unless a watched key has another revision by then. Revision 0 means absent.
+    pub async fn run_if(
+        &self,
+        watched: Vec<(Key, Revision)>,
+        calls: Vec<Call>,
+        deadline: Instant,
+    ) -> Result<OutputsAnswer, RequestError> {
+        self.write_batch(calls, |batch| Batch { watched, ..batch }, deadline).await
+    }
+
+    /// Reads the version of a key for [`Node::transact`], linearizably.
+    pub async fn watch_key(&self, key: Key, deadline: Instant) -> Result<Watched, RequestError> {
+        let read = self.get(key.clone(), Consistency::Linearizable, deadline).await?;
+        let revision = read.found.map_or(Revision(0), |found| found.revision);
+        Ok(Watched { key, revision, since: read.facts.applied })
+    }
+
+    /// Runs calls of one shard as `EXEC` does: unless a watched key has changed, even if it was changed back.
+    pub async fn transact(
+        &self,
+        watched: Vec<Watched>,
+        calls: Vec<Call>,
+        deadline: Instant,
+    ) -> Result<Transacted, RequestError> {
+        let watched_since = watched.iter().map(|it| it.since).collect();
+        let watched = watched.into_iter().map(|it| (it.key, it.revision)).collect();
+        let complete = |batch: Batch| {
+            if batch.release < Release::V0_3 {
+                return Batch { watched, ..batch };
+            }
+            Batch { watched, watched_since, is_transaction: true, ..batch }
+        };
+        Ok(match self.write_batch(calls, complete, deadline).await?.outputs {
+            None => Transacted::WatchedKeyChanged,
+            Some(outputs) => {
+                limit::aborted(&outputs).map_or(Transacted::Ran(outputs), Transacted::Aborted)
+            }
+        })
+    }
+
+    /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.
+    pub fn aborts_transactions(&self) -> bool {
+        Release::V0_3 <= self.release()
+    }
+
+    /// Returns the release that all nodes run, as far as this one knows.
+    fn release(&self) -> Release {
+        self.inner.ctx.table().meta().release()
+    }
+
+    async fn write_batch(
+        &self,
+        calls: Vec<Call>,
+        complete: impl FnOnce(Batch) -> Batch,
+        deadline: Instant,
+    ) -> Result<OutputsAnswer, RequestError> {
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        let rights = self.permit_calls(&calls)?;
+        let operation = Operation::Write(Command::Run(complete(self.batch(calls, rights)).into()));
+        let answer = self.inner.router.serve(&operation, self.route, deadline).await?;
+        Ok(self.published(outputs(answer)).await)
+    }
+
+    fn batch(&self, calls: Vec<Call>, script_rights: Option<Rights>) -> Batch {
+        Batch {
+            release: self.release(),
+            output_bytes_max: u32::try_from(limits::ANSWER_BYTES_MAX).expect("a few MiB"),
+            visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
+            seed: runtime::random().random(),
+            calls,
+            script_rights,
+            ..Batch::default()
+        }
+    }
+
+    /// Deletes the keys with `prefix`, in one step on each shard. While a node still runs 0.2 it takes many, until no key
+    /// is left or the deadline is near.
+    pub async fn delete_prefix(
+        &self,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<PrefixDeleted, PrefixError> {
+        let refuse = |refusal| PrefixError::NotApplied(RequestError::NotApplied(refusal));
+        self.inner.router.knows_operations(deadline).await.map_err(refuse)?;
+        let mut shards = self.asked_shards().map_err(refuse)?;
+        let mut sum = PrefixDeleted { deleted: 0, complete: true };
+        // A step that deletes no key may still revoke miss leases.
+        let mut has_applied = false;
+        // In rounds, so that a shard that is being written to does not keep the others from their turn.
+        while !shards.is_empty() {
+            // Report partial progress rather than a timeout.
+            if 0 < sum.deleted && deadline <= Instant::now() + Duration::from_millis(500) {
+                return Ok(PrefixDeleted { complete: false, ..sum });
+            }
+            let step = async |shard| (shard, self.delete_some(shard, prefix, deadline).await);
+            let mut failed = None;
+            for (shard, step) in join_all(std::mem::take(&mut shards).into_iter().map(step)).await {
+                match step {
+                    Ok((deleted, more)) => {
+                        has_applied = true;
+                        sum.deleted += deleted;
+                        shards.extend(more.then_some(shard));
+                    }
+                    Err(error) => {
+                        has_applied |= matches!(error, RequestError::Unknown(_));
+                        failed.get_or_insert(error);
+                    }
+                }
+            }
+            match failed {
+                Some(error) if has_applied => return Err(PrefixError::Interrupted(error)),
+                Some(error) => return Err(PrefixError::NotApplied(error)),
+                None => {}
+            }
+        }
+        Ok(sum)
+    }
+
+    /// Checks that the caller may `DEL` every key with `prefix`. The empty prefix is `FLUSHALL`,
+    /// which roles allow separately from `DEL`: the protocol checks that command.
+    pub fn permit_delete_prefix(&self, prefix: &[u8]) -> Result<(), Denied> {
+        if prefix.is_empty() {
+            return self.permit_all_keys(&DELPREFIX);
+        }
+        self.permit(|rights| rights.check(&Permission::DEL, [prefix])).map(drop)
+    }
+
+    /// Checks that the caller has the rights that `operation` needs on all keys.
+    fn permit_all_keys(&self, operation: &commands::Operation) -> Result<(), Denied> {
+        let need = if operation.writes() { Need::Write } else { Need::Read };
+        let denied = Denied::Key(operation.name);
+        self.permit(|rights| rights.covers(need, b"").then_some(()).ok_or(denied)).map(drop)
+    }
+
+    async fn delete_some(
+        &self,
+        shard: ShardId,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<(u64, bool), RequestError> {
+        self.permit_delete_prefix(prefix)?;
+        let words = if Release::V0_3 <= self.release() {
+            vec![prefix.clone(), limits::DELETED_WITH_EVENTS_MAX.to_string().into(), "ALL".into()]
+        } else {
+            vec![prefix.clone(), limits::DELETED_PER_ENTRY_MAX.to_string().into()]
+        };
+        let output = self.run_at(shard, &DELPREFIX, words, deadline).await?;
+        let Output::List(list) = &output else { unreachable!("it answers with a list") };
+        match list[..] {
+            [Output::Integer(deleted), Output::Integer(more)] => {
+                Ok((u64::try_from(deleted).unwrap_or(0), more != 0))
+            }
+            _ => unreachable!("it answers with two numbers"),
+        }
+    }
+
+    /// Counts the keys of all shards, those that have expired and are still to be removed included.
+    pub async fn count_keys(&self, deadline: Instant) -> Result<u64, RequestError> {
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        let shards = self.asked_shards().map_err(RequestError::NotApplied)?;
+        self.permit_all_keys(&DBSIZE)?;
+        let counts = shards.into_iter().map(|it| self.run_at(it, &DBSIZE, Vec::new(), deadline));
+        let counts = try_join_all(counts).await?;
+        let count = |output: &Output| {
+            let Output::Integer(count) = output else { unreachable!("it answers with a number") };
+            u64::try_from(*count).unwrap_or(0)
+        };
+        Ok(counts.iter().map(count).sum())
+    }
+
+    /// Returns some key, if there is one.
+    pub async fn any_key(&self, deadline: Instant) -> Result<Option<Bytes>, RequestError> {
+        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+        let mut shards = self.asked_shards().map_err(RequestError::NotApplied)?;
+        self.permit_all_keys(&RANDOMKEY)?;
+        while !shards.is_empty() {
+            let number = runtime::random().random::<u64>();
+            let at = usize::try_from(number % shards.len() as u64).expect("a few shards");
+            let words = vec![number.cast_signed().to_string().into()];
+            let shard = shards.swap_remove(at);
+            if let Output::Bytes(key) = self.run_at(shard, &RANDOMKEY, words, deadline).await? {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs a keyless operation on one shard. It does not check permissions.
+    async fn run_at(
+        &self,
+        shard: ShardId,
+        operation: &commands::Operation,
+        words: Vec<Bytes>,
+        deadline: Instant,
+    ) -> Result<Output, RequestError> {
+        let (operation, _) =
+            commands::Operation::named(operation.name.as_bytes()).expect("it is listed");
+        let command = Command::Run(self.batch(vec![Call { operation, words }], None).into());
+        let operation = Operation::Change { shard, command };
+        let answer = Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
+        let answered = outputs(answer).outputs.and_then(|mut outputs| outputs.pop());
+        Ok(answered.expect("one call has one answer"))
+    }
+
+    /// Queues one request for a change of `key`. Read the key linearizably afterwards: any later
+    /// change but an expiry wakes the queue.
+    pub fn wait_for(&self, key: &Key) -> Result<Waiting, RequestError> {
+        self.place(key, true)
+    }
+
+    /// Like [`Node::wait_for`], for many clients at once. The caller bounds the number of keys.
+    pub fn wait_for_many(&self, key: &Key) -> Result<Waiting, RequestError> {
+        self.place(key, false)
+    }
+
+    fn place(&self, key: &Key, is_requests: bool) -> Result<Waiting, RequestError> {
+        let consistency = Consistency::Linearizable;
+        let read = Operation::Read { query: Query::Get(key.clone()), consistency };
+        let target = self.inner.router.target(&read);
+        let refuse = |refusal: Refusal| RequestError::NotApplied(refusal);
+        if let Some(here) = &target.here {
+            let waiting =
+                || self.inner.replicas.all().iter().map(Shard::waiting_requests).sum::<usize>();
+            if is_requests && limits::KEY_WAITS_MAX <= waiting() {
+                return Err(refuse(Refusal::Overloaded { bound: Bound::KeyWaits }));
+            }
+            // In this order: a replica that halts wakes those in line once, and then nobody.
+            let place = here.wait_for(key.clone(), is_requests);
+            if here.halted().is_none() {
+                return Ok(Waiting::Here(place));
+            }
+        }
+        self.inner.router.refuse_at_once(&target).map_err(refuse)?;
+        let shard = target.shard.unwrap_or(ShardId::META);
+        let elsewhere = self.inner.router.led_elsewhere(&target).map(Waiting::Elsewhere);
+        elsewhere.ok_or_else(|| refuse(Refusal::NoLeader { shard, waited_ms: 0 }))
+    }
+}
+
+fn outputs(answer: Answer) -> OutputsAnswer {
+    match answer {
+        Answer::Outputs(answer) => answer,
+        Answer::Write(WriteAnswer { facts, result: WriteResult::Outputs(outputs), .. }) => {
+            OutputsAnswer { facts, guarantee: Guarantee::Linearizable, outputs }
+        }
+        Answer::Write(_)
+        | Answer::Read(_)
+        | Answer::Scanned(_)
+        | Answer::Owned { .. }
+        | Answer::Map { .. } => unreachable!("operations are answered with outputs"),
+    }
+}

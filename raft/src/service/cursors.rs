@@ -1,0 +1,279 @@
+//! The cursors of `SCAN`: numbers that stand for the position of a [`Walk`], valid on any node.
+//!
+//! Clients parse a cursor as a number, some as a double, so it cannot hold a key. It holds the
+//! shard and a hash of the key at which the walk resumes. A node finds that key
+//!
+//! 1. in its cache of the cursors that it has issued;
+//! 2. else in a peer's cache;
+//! 3. else, as after a restart, by hashing the keys of the shard.
+//!
+//! If the key is gone as well, the cursor is refused.
+//!
+//! ```text
+//!   request   version u8 = 1 | cursor u64
+//!   answer    option key bytes16
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use steadfast_codec::types::{GroupId, ShardId};
+use steadfast_codec::{Bytes16, Decode, Encode, Format, Optional, Sink, limits};
+use tokio::time::timeout;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::walk::Walk;
+use crate::node::api::{Listed, RequestError};
+use crate::service::Node;
+use crate::transport::frame::{Kind, Refused};
+
+const VERSION: u8 = 1;
+/// Cursors are at least this: release 0.2 counts its own from 1, and each refuses the other's.
+const CURSOR_MIN: u64 = 1 << 40;
+/// Cursors are below this, so that a double holds them exactly.
+const CURSOR_END: u64 = 1 << 53;
+/// Most bytes of a node's cache of cursors.
+const CACHE_BYTES_MAX: usize = 8 << 20;
+/// The accounted size of a cached cursor, besides its key.
+const ENTRY_OVERHEAD_BYTES: usize = 160;
+/// How long a peer may take to look a cursor up.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a scan does not go on.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ScanError {
+    /// The cursor stands for no position that can be found.
+    #[error(
+        "it is not from this cluster, or has expired and its key is gone, or the node leads other \
+         shards by now"
+    )]
+    BadCursor,
+    /// A shard was not read. The cursor stays valid.
+    #[error(transparent)]
+    Unread(#[from] RequestError),
+}
+
+/// The keys of the cursors that a node has issued.
+#[derive(Debug, Default)]
+pub(crate) struct Cursors(Mutex<Cache>);
+
+#[derive(Debug, Default)]
+struct Cache {
+    entries: BTreeMap<u64, Entry>,
+    /// The cursors in the order of eviction: see [`Entry::rank`].
+    eviction_order: BTreeMap<(bool, u64), u64>,
+    /// Counts the changes of entries.
+    clock: u64,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    key: Bytes,
+    /// How many scans were given the cursor and have not sent it back yet.
+    holders: u32,
+    changed_at: u64,
+}
+
+/// Computes the cursors of one walk.
+struct Numbering {
+    all_shards: Vec<ShardId>,
+    /// Differs for other clusters, and for walks over other shards, which would miss keys.
+    seed: u64,
+}
+
+impl Node {
+    /// Returns about `count` keys with `prefix`, and the next cursor. 0 is both the start and the end.
+    pub async fn scan(
+        &self,
+        cursor: u64,
+        prefix: &[u8],
+        count: usize,
+    ) -> Result<(Vec<Listed>, u64), ScanError> {
+        let mut walk = self.walk(prefix).await?;
+        let mut covered = BytesMut::new();
+        self.cluster().unwrap_or_default().put(&mut covered);
+        covered.list16(walk.shards.iter());
+        let all_shards = self.inner.replicas.data_shards().map_err(RequestError::NotApplied)?;
+        let numbering = Numbering { all_shards, seed: xxh3_64(&covered) };
+        if cursor != 0 {
+            Box::pin(self.resume(&mut walk, &numbering, cursor)).await?;
+        }
+        let keys = walk.next(count).await?;
+        let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
+        let next = numbering.cursor(shard, key);
+        self.inner.cursors.cache().issue(next, key);
+        Ok((keys, next))
+    }
+
+    /// Moves a walk to the position that a cursor stands for.
+    async fn resume(
+        &self,
+        walk: &mut Walk,
+        numbering: &Numbering,
+        cursor: u64,
+    ) -> Result<(), ScanError> {
+        let shard = numbering.shard(cursor).ok_or(ScanError::BadCursor)?;
+        let index = walk.shards.iter().position(|it| *it == shard).ok_or(ScanError::BadCursor)?;
+        let is_meant = |key: &Bytes| numbering.cursor(shard, key) == cursor;
+        let mut key = self.inner.cursors.cache().redeem(cursor);
+        if key.is_none() {
+            key = self.ask_peers(cursor).await;
+        }
+        let mut search = walk.clone();
+        search.shards = vec![shard];
+        while key.is_none() && search.position().is_some() {
+            let page = search.next(limits::PAGE_KEYS_MAX).await?;
+            key = page.into_iter().map(|listed| listed.key).find(is_meant);
+            // A page from a replica here is read without a pause.
+            tokio::task::yield_now().await;
+        }
+        walk.seek(index, key.filter(is_meant).ok_or(ScanError::BadCursor)?);
+        Ok(())
+    }
+
+    /// Returns a cursor's key from the first peer that has it.
+    async fn ask_peers(&self, cursor: u64) -> Option<Bytes> {
+        let request = (VERSION, cursor).to_bytes();
+        let peers = self.inner.ctx.transport().peers();
+        let mut answers: FuturesUnordered<_> = peers
+            .iter()
+            .filter(|peer| super::kv::knows_paging(peer))
+            .filter_map(|peer| peer.request(Kind::Cursor, GroupId::default(), request.clone()).ok())
+            .map(|waiting| timeout(PEER_TIMEOUT, waiting))
+            .collect();
+        while let Some(answer) = answers.next().await {
+            if let Ok(Ok(mut answer)) = answer
+                && let Ok(Some(key)) = Optional(Bytes16).get(&mut answer)
+            {
+                return Some(key);
+            }
+        }
+        None
+    }
+}
+
+impl Numbering {
+    fn cursor(&self, shard: ShardId, key: &[u8]) -> u64 {
+        let shards = self.all_shards.len() as u64;
+        let index = self.all_shards.partition_point(|it| *it < shard) as u64;
+        let hash = xxh3_64_with_seed(key, self.seed) % ((CURSOR_END - CURSOR_MIN) / shards);
+        CURSOR_MIN + hash * shards + index
+    }
+
+    fn shard(&self, cursor: u64) -> Option<ShardId> {
+        let number = cursor.checked_sub(CURSOR_MIN).filter(|_| cursor < CURSOR_END)?;
+        let index = number.checked_rem(self.all_shards.len() as u64)?;
+        self.all_shards.get(usize::try_from(index).ok()?).copied()
+    }
+}
+
+impl Cursors {
+    /// Answers a peer that was sent a cursor.
+    pub(crate) fn handle_cursor(&self, body: Bytes) -> Result<Bytes, Refused> {
+        let cursor = u64::from_versioned(body, VERSION, "a request for a cursor")?;
+        let mut answer = BytesMut::new();
+        Optional(Bytes16).put(&self.cache().redeem(cursor), &mut answer);
+        Ok(answer.freeze())
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Cache {
+    /// Records that a scan was given a cursor.
+    fn issue(&mut self, cursor: u64, key: &[u8]) {
+        let known = self.remove(cursor);
+        let holders = known.as_ref().map_or(0, |it| it.holders).saturating_add(1);
+        // Should two keys share a cursor, the lesser repeats keys where the greater would skip them.
+        let key = known.as_ref().map_or(key, |it| key.min(&it.key));
+        // A copy, because the key may be part of a large frame.
+        self.insert(cursor, Bytes::copy_from_slice(key), holders);
+        while CACHE_BYTES_MAX < self.bytes
+            && let Some((_, &first)) = self.eviction_order.first_key_value()
+        {
+            self.remove(first);
+        }
+    }
+
+    /// Returns the key of a cursor that a scan has sent back. It is kept, for the scan may retry.
+    fn redeem(&mut self, cursor: u64) -> Option<Bytes> {
+        let Entry { key, holders, .. } = self.remove(cursor)?;
+        self.insert(cursor, key.clone(), holders.saturating_sub(1));
+        Some(key)
+    }
+
+    fn insert(&mut self, cursor: u64, key: Bytes, holders: u32) {
+        self.clock += 1;
+        let entry = Entry { key, holders, changed_at: self.clock };
+        self.bytes += entry.bytes();
+        self.eviction_order.insert(entry.rank(), cursor);
+        self.entries.insert(cursor, entry);
+    }
+
+    fn remove(&mut self, cursor: u64) -> Option<Entry> {
+        let entry = self.entries.remove(&cursor)?;
+        self.bytes -= entry.bytes();
+        self.eviction_order.remove(&entry.rank());
+        Some(entry)
+    }
+}
+
+impl Entry {
+    /// Cursors that no scan holds are evicted first, so a scan displaces only its own past.
+    fn rank(&self) -> (bool, u64) {
+        (0 < self.holders, self.changed_at)
+    }
+
+    fn bytes(&self) -> usize {
+        ENTRY_OVERHEAD_BYTES + self.key.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_fits_a_double_and_names_its_shard() {
+        for shards in [1, 6, limits::SHARDS_MAX] {
+            let numbering = Numbering { all_shards: (1..=shards).map(ShardId).collect(), seed: 7 };
+            for number in 0..1_000_u32 {
+                let shard = ShardId(1 + number % shards);
+                let cursor = numbering.cursor(shard, &number.to_be_bytes());
+                assert!((CURSOR_MIN..1 << 53).contains(&cursor));
+                assert_eq!(numbering.shard(cursor), Some(shard));
+            }
+            assert_eq!([1, 10_000, u64::MAX].map(|it| numbering.shard(it)), [None; 3]);
+        }
+    }
+
+    #[test]
+    fn cursor_of_a_key_is_the_same_in_every_build() {
+        let numbering = Numbering { all_shards: (1..=6).map(ShardId).collect(), seed: 7 };
+        assert_eq!(numbering.cursor(ShardId(2), b"cart/42"), 5_143_769_319_331_181);
+    }
+
+    #[test]
+    fn cursor_stays_cached_however_far_others_scan() {
+        let (mut cache, long) = (Cache::default(), [b'k'; limits::KEY_BYTES_MAX]);
+        // Two scans are at the same key, and one goes on.
+        cache.issue(0, b"paused");
+        cache.issue(0, b"paused");
+        let pages = (2 * CACHE_BYTES_MAX / long.len()) as u64;
+        for cursor in 0..pages {
+            assert!(cache.redeem(cursor).is_some());
+            cache.issue(cursor + 1, &long);
+            assert!(cache.bytes <= CACHE_BYTES_MAX);
+        }
+        assert_eq!(cache.redeem(1), None);
+        assert!(cache.redeem(pages - 1).is_some(), "a recent one can be sent again");
+        assert_eq!(cache.redeem(0).unwrap(), "paused");
+    }
+}

@@ -1,0 +1,273 @@
+//! Redis's keyspace notifications. While they are on, each node watches all shards and publishes their events to its
+//! own subscribers, so no message is relayed and a change of leader loses none.
+//!
+//! ```text
+//!   CONFIG SET --> setting ==== version u64 | flags as text ====> each other node: at once, then each second
+//!   watch of each shard --> Redis's names of the event --> subscribers here
+//! ```
+//!
+//! # Invariants
+//!
+//! 1. Connected nodes agree on the setting: the highest version wins. It is in memory only, as in Redis.
+//! 2. A node confirms the setting once its watches are open, so the next write is notified.
+//! 3. A shard without a leader delays only its own notifications.
+
+use std::fmt::{self, Write};
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use steadfast_codec::types::{GroupId, ShardId};
+use steadfast_codec::{DecodeError, Source, limits};
+use steadfast_state::keyspace::event::{Event, KEYEVENT_PREFIX, KEYSPACE_PREFIX};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Channels, Interest};
+use crate::service::Node;
+use crate::service::watch::{Item, Watch};
+use crate::sys::runtime::watch;
+use crate::transport::frame::{Kind, Refused};
+use crate::transport::peer::Peer;
+
+mod names;
+
+#[derive(Debug, Default)]
+pub(super) struct Notifications {
+    setting: watch::Sender<Setting>,
+    is_watching: watch::Sender<bool>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Setting {
+    /// At least the wall clock when it was made. 0: it was never set.
+    version: u64,
+    flags: NotifyFlags,
+}
+
+impl Setting {
+    fn encode(self) -> Bytes {
+        [&self.version.to_be_bytes(), self.flags.to_string().as_bytes()].concat().into()
+    }
+
+    fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
+        let version = body.read()?;
+        let flags =
+            NotifyFlags::parse(&body).map_err(|error| DecodeError::Invalid(error.to_string()))?;
+        Ok(Self { version, flags })
+    }
+}
+
+impl Notifications {
+    fn setting(&self) -> Setting {
+        *self.setting.borrow()
+    }
+
+    async fn until(&self, holds: impl FnMut(&Setting) -> bool) {
+        self.setting.subscribe().wait_for(holds).await.expect("the sender is borrowed");
+    }
+
+    /// Waits until notifications are off, and says so before they can be switched on again.
+    async fn until_off(&self) {
+        loop {
+            self.until(|setting| !setting.flags.is_on()).await;
+            let setting = self.setting.borrow();
+            if !setting.flags.is_on() {
+                self.is_watching.send_replace(false);
+                return;
+            }
+        }
+    }
+
+    /// Takes a setting over unless it has a newer one, and waits until it is in effect.
+    async fn adopt(&self, setting: Setting) {
+        self.setting.send_modify(|current| *current = setting.max(*current));
+        let (is_on, mut is_watching) = (self.setting().flags.is_on(), self.is_watching.subscribe());
+        let in_effect = is_watching.wait_for(|is_watching| *is_watching == is_on);
+        if timeout(limits::NOTIFY_SETTING_TIMEOUT, in_effect).await.is_err() {
+            tracing::debug!("notify-keyspace-events is not in effect yet");
+        }
+    }
+}
+
+impl Node {
+    /// Returns `notify-keyspace-events`.
+    pub fn notify_flags(&self) -> NotifyFlags {
+        self.inner.channels.notifications.setting().flags
+    }
+
+    /// Sets `notify-keyspace-events` at all nodes. Those that cannot be reached get it when they can.
+    pub async fn set_notify_flags(&self, flags: NotifyFlags) {
+        let notifications = &self.inner.channels.notifications;
+        let version = self.wall_ms().max(notifications.setting().version.saturating_add(1));
+        let setting = Setting { version, flags };
+        join(notifications.adopt(setting), self.inner.channels.send_setting(setting)).await;
+    }
+}
+
+/// Spreads the setting and publishes notifications, until the node stops.
+pub(super) async fn run(channels: &Channels) {
+    let notifications = &channels.notifications;
+    let spread = async {
+        notifications.until(|setting| setting.version != 0).await;
+        loop {
+            sleep(limits::EXCHANGE_INTERVAL).await;
+            channels.send_setting(notifications.setting()).await;
+        }
+    };
+    let publish = async {
+        loop {
+            notifications.until(|setting| setting.flags.is_on()).await;
+            tokio::select! {
+                biased;
+                () = notifications.until_off() => {}
+                () = channels.notify_all_shards() => {}
+            }
+            notifications.is_watching.send_replace(false);
+        }
+    };
+    join(spread, publish).await;
+}
+
+impl Channels {
+    async fn send_setting(&self, setting: Setting) {
+        let send = |peer: Peer| async move {
+            let sent = peer.request(Kind::NotifyFlags, GroupId::default(), setting.encode());
+            let answer = async { sent.ok()?.await.ok() };
+            if !matches!(timeout(limits::NOTIFY_SETTING_TIMEOUT, answer).await, Ok(Some(_))) {
+                tracing::debug!(node = %peer.node(), "notify-keyspace-events will be sent again");
+            }
+        };
+        join_all(self.ctx.transport().peers().into_iter().filter(super::knows_channels).map(send))
+            .await;
+    }
+
+    /// Takes the setting from another node.
+    pub(crate) async fn handle_notify_flags(&self, body: Bytes) -> Result<Bytes, Refused> {
+        self.notifications.adopt(Setting::decode(body)?).await;
+        Ok(Bytes::new())
+    }
+
+    /// Returns only while the cluster's map is not known.
+    async fn notify_all_shards(&self) {
+        let Ok(shards) = self.replicas.data_shards() else {
+            return sleep(limits::WATCH_RETRY_INTERVAL).await;
+        };
+        let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard))).await;
+        self.notifications.is_watching.send_replace(true);
+        let each = shards.into_iter().zip(watches);
+        join_all(each.map(|(shard, watch)| self.notify_shard(shard, watch))).await;
+    }
+
+    async fn watch_shard(&self, shard: ShardId) -> Option<Watch> {
+        let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+        let opened = Watch::open(&self.feed, &[shard], Bytes::new(), deadline).await;
+        opened.inspect_err(|error| tracing::debug!(%error, "notifications cannot begin yet")).ok()
+    }
+
+    async fn notify_shard(&self, shard: ShardId, mut watch: Option<Watch>) {
+        // Nobody else would learn of a gap: the protocol has no message for it.
+        let mut warned: Option<Instant> = None;
+        loop {
+            let Some(open) = &mut watch else {
+                sleep(limits::WATCH_RETRY_INTERVAL).await;
+                watch = self.watch_shard(shard).await;
+                continue;
+            };
+            match open.next().await {
+                Ok(Some(Item::Event(_, event))) => self.notify(&event),
+                Ok(Some(Item::Gap(_)))
+                    if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
+                {
+                    tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
+                    warned = Some(Instant::now());
+                }
+                Ok(Some(Item::Gap(_)) | None) => {}
+                // The watch keeps its position, and catches up when the shard is back.
+                Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    fn notify(&self, event: &Event) {
+        let registry = &self.registry;
+        if registry.len(Interest::Channel) + registry.len(Interest::Pattern) == 0 {
+            return;
+        }
+        let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());
+        for (_, name) in names::of(event).filter(|(class, _)| flags.has(*class)) {
+            if flags.has(b'K') {
+                self.deliver(Interest::Channel, &[KEYSPACE_PREFIX, key].concat(), name.as_bytes());
+            }
+            if flags.has(b'E') {
+                self.deliver(Interest::Channel, &[KEYEVENT_PREFIX, name.as_bytes()].concat(), key);
+            }
+        }
+    }
+}
+
+/// The letters by their bits, in the order in which Redis prints them.
+const LETTERS: &[u8] = b"g$lshzxetdnKE";
+/// The bits that `A` stands for: all classes but `n`.
+const ALL: u16 = (1 << 10) - 1;
+
+/// Which notifications are published. By default none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NotifyFlags(u16);
+
+/// A letter that is unknown, or `m`: reads are not in the feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the event class '{}' is not supported; use letters of 'Ag$lshzxetdnKE'", .0.escape_ascii())]
+pub struct BadFlag(u8);
+
+impl NotifyFlags {
+    /// Reads the letters.
+    pub fn parse(letters: &[u8]) -> Result<Self, BadFlag> {
+        let add =
+            |Self(flags), letter: &u8| Ok(Self(flags | bits(*letter).ok_or(BadFlag(*letter))?));
+        letters.iter().try_fold(Self::default(), add)
+    }
+
+    fn has(self, letter: u8) -> bool {
+        bits(letter).is_some_and(|bits| self.0 & bits == bits)
+    }
+
+    /// Whether anything is published: that takes a kind of channel and a class.
+    fn is_on(self) -> bool {
+        (self.has(b'K') || self.has(b'E')) && (self.0 & ALL != 0 || self.has(b'n'))
+    }
+}
+
+fn bits(letter: u8) -> Option<u16> {
+    match letter {
+        b'A' => Some(ALL),
+        _ => LETTERS.iter().position(|it| *it == letter).map(|at| 1 << at),
+    }
+}
+
+impl fmt::Display for NotifyFlags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let letters = if self.has(b'A') { b"AnKE" } else { LETTERS };
+        letters.iter().filter(|it| self.has(**it)).try_for_each(|it| f.write_char(char::from(*it)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+
+    use super::*;
+
+    #[test]
+    fn notification_settings_round_trip_or_are_refused() {
+        let setting = Setting { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
+        assert_eq!(setting.encode(), b"\0\0\0\0\0\0\0\x02xE"[..]);
+        let mut random = StdRng::seed_from_u64(1);
+        for length in (0..20).cycle().take(2_000) {
+            let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
+            if let Ok(setting) = Setting::decode((0..length).map(letter).collect()) {
+                assert_eq!(Setting::decode(setting.encode()), Ok(setting));
+            }
+        }
+    }
+}

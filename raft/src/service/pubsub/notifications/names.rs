@@ -1,0 +1,97 @@
+//! What Redis calls an event, and the letter of its class.
+
+use std::borrow::Cow;
+
+use steadfast_state::keyspace::event::{Effect, Event, FIELD_EXPIRY};
+
+type Name = (u8, Cow<'static, str>);
+
+/// Returns the notifications of an event, in order.
+pub(super) fn of(event: &Event) -> impl Iterator<Item = Name> {
+    let operation = &*event.operation;
+    let names = match event.effect {
+        Effect::Put { created, new_deadline } => {
+            let takes_ttl = matches!(operation, "SET" | "SETEX" | "PSETEX" | "INCRBY");
+            [
+                created.then(|| (b'n', "new".into())),
+                of_write(operation, new_deadline),
+                (takes_ttl && new_deadline).then(|| (b'g', "expire".into())),
+            ]
+        }
+        Effect::Deleted if operation.starts_with("RENAME") => only(b'g', "rename_from"),
+        Effect::Deleted => only(b'g', "del"),
+        Effect::Evicted => only(b'e', "evicted"),
+        Effect::Expired if operation != FIELD_EXPIRY => only(b'x', "expired"),
+        Effect::Emptied | Effect::Expired => {
+            [of_write(operation, false), Some((b'g', "del".into())), None]
+        }
+    };
+    names.into_iter().flatten()
+}
+
+fn only(class: u8, name: &'static str) -> [Option<Name>; 3] {
+    [Some((class, name.into())), None, None]
+}
+
+fn of_write(operation: &str, new_deadline: bool) -> Option<Name> {
+    let (class, name) = match operation {
+        "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "BITOP" => {
+            (b'$', "set")
+        }
+        "INCR" | "DECR" | "INCRBY" | "DECRBY" => (b'$', "incrby"),
+        "SETBIT" | "BITFIELD" => (b'$', "setbit"),
+        "PFADD" | "PFMERGE" => (b'$', "pfadd"),
+        "GETEX" if !new_deadline => (b'g', "persist"),
+        "GETEX" | "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" => (b'g', "expire"),
+        "RENAME" | "RENAMENX" => (b'g', "rename_to"),
+        "COPY" => (b'g', "copy_to"),
+        "RESTORE" | "XLOAD" => (b'g', "restore"),
+        "LPUSHX" => (b'l', "lpush"),
+        "RPUSHX" => (b'l', "rpush"),
+        "SORT" => (b'l', "sortstore"),
+        "HMSET" | "HSETNX" | "HSETEX" => (b'h', "hset"),
+        "HGETDEL" => (b'h', "hdel"),
+        "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT" | "HGETEX" => (b'h', "hexpire"),
+        "ZINCRBY" => (b'z', "zincr"),
+        "GEOADD" => (b'z', "zadd"),
+        "XREADGROUP" | "XUNREAD" | "XACK" | "XCLAIM" | "XAUTOCLAIM" => return None,
+        _ => return Some((class(operation), operation.to_ascii_lowercase().into())),
+    };
+    Some((class, name.into()))
+}
+
+/// Redis begins the names of commands with the letter of their type.
+fn class(operation: &str) -> u8 {
+    match operation.as_bytes() {
+        of_module if of_module.contains(&b'.') => b'd',
+        b"APPEND" | b"SETRANGE" | b"INCRBYFLOAT" => b'$',
+        [b'L' | b'R', ..] => b'l',
+        [b'S', ..] => b's',
+        [b'H', ..] => b'h',
+        [b'Z', ..] => b'z',
+        [b'X', ..] => b't',
+        _ => b'g',
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use steadfast_codec::types::{Key, Revision};
+
+    use super::*;
+
+    #[test]
+    fn notifications_of_removals_have_their_classes() {
+        let names = |effect, operation: &'static str| {
+            let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
+            let event = Event { key, effect, operation: operation.into(), revision: Revision(1) };
+            of(&event)
+                .map(|(class, name)| format!("{} {name}", char::from(class)))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(names(Effect::Evicted, ""), ["e evicted"]);
+        assert_eq!(names(Effect::Expired, ""), ["x expired"]);
+        assert_eq!(names(Effect::Expired, FIELD_EXPIRY), ["h hexpired", "g del"]);
+        assert_eq!(names(Effect::Emptied, "RPOP"), ["l rpop", "g del"]);
+    }
+}

@@ -1,0 +1,115 @@
+//! Iteration over all keys, one shard after another. Unlike a [listing](super::scan) it is not
+//! sorted across shards, so a page costs the same however many shards there are.
+//!
+//! A key that exists throughout a walk is returned exactly once.
+
+use bytes::Bytes;
+use steadfast_codec::limits;
+use steadfast_codec::types::ShardId;
+use steadfast_state::permissions::Permission;
+use tokio::time::{Instant, timeout_at};
+
+use crate::node::api::{Consistency, Listed, Refusal, RequestError, Route, Scan};
+use crate::node::elapsed_ms;
+use crate::service::Node;
+
+/// An iteration over the keys with a prefix.
+#[derive(Clone, Debug)]
+pub struct Walk {
+    node: Node,
+    /// The shards that it covers, ascending.
+    pub(crate) shards: Vec<ShardId>,
+    /// The parts of its prefix that the caller may list, ascending and disjoint.
+    prefixes: Vec<Bytes>,
+    /// The current one of `shards`, and of `prefixes`.
+    shard_index: usize,
+    prefix_index: usize,
+    /// The least key of the current shard that has not been returned.
+    from: Bytes,
+}
+
+impl Node {
+    /// Starts to iterate over the keys with `prefix`: all, or without forwarding those led here.
+    pub async fn walk(&self, prefix: &[u8]) -> Result<Walk, RequestError> {
+        let prefixes = self.permitted_prefixes(&Permission::SCAN, prefix)?;
+        if self.route != Route::Proxy {
+            self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
+        }
+        Ok(Walk {
+            // A shard whose leader moves away during a page is still read.
+            node: self.via(Route::Proxy),
+            shards: self.asked_shards().map_err(RequestError::NotApplied)?,
+            prefixes,
+            shard_index: 0,
+            prefix_index: 0,
+            from: Bytes::new(),
+        })
+    }
+
+    /// Waits until each replica here knows its leader: during an election no node would list the shard.
+    async fn wait_for_leaders(&self) -> Result<(), Refusal> {
+        let started = Instant::now();
+        for shard in self.inner.replicas.data_shards()? {
+            let Some(replica) = self.inner.replicas.get(shard) else { continue };
+            loop {
+                let leadership = replica.leadership();
+                if leadership.leader.is_some() {
+                    break;
+                }
+                let changed = replica.leadership_changed_from(&leadership);
+                if timeout_at(started + limits::READ_TIMEOUT_DEFAULT, changed).await.is_err() {
+                    return Err(Refusal::NoLeader { shard, waited_ms: elapsed_ms(started) });
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Walk {
+    /// Returns the shard and the key at which it resumes. `None`: it is complete.
+    pub fn position(&self) -> Option<(ShardId, &Bytes)> {
+        Some((*self.shards.get(self.shard_index)?, &self.from))
+    }
+
+    /// Moves to a key of the shard with this index.
+    pub(crate) fn seek(&mut self, shard_index: usize, from: Bytes) {
+        (self.shard_index, self.prefix_index, self.from) = (shard_index, 0, from);
+    }
+
+    /// Returns up to `count` keys, and at most [`limits::PAGE_KEYS_MAX`]. A short or empty page is
+    /// not the end. After an error the walk must not be used.
+    pub async fn next(&mut self, count: usize) -> Result<Vec<Listed>, RequestError> {
+        let (count, mut keys) = (count.clamp(1, limits::PAGE_KEYS_MAX), Vec::new());
+        while let Some(&shard) = self.shards.get(self.shard_index) {
+            let Some(prefix) = self.prefixes.get(self.prefix_index) else {
+                self.seek(self.shard_index + 1, Bytes::new());
+                continue;
+            };
+            // One key more, to resume at: clients often delete the keys that they were given.
+            let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
+            let scan = Scan {
+                from: self.from.clone(),
+                prefix: prefix.clone(),
+                keys_max: u32::try_from(asked).expect("a page is small"),
+                bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
+                values: false,
+            };
+            let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
+            let scanned = self.node.scan_shard(shard, scan, Consistency::Linearizable, deadline);
+            let page = scanned.await?.stretch;
+            let is_full = page.keys.len() == asked;
+            keys.extend(page.keys);
+            self.from = match page.upto {
+                None if keys.len() <= count => {
+                    self.prefix_index += 1;
+                    continue;
+                }
+                Some(upto) if !is_full => [&upto[..], b"\0"].concat().into(),
+                None | Some(_) => keys.pop().expect("the page is full").key,
+            };
+            break;
+        }
+        Ok(keys)
+    }
+}

@@ -1,0 +1,168 @@
+//! The threads of a node: each has a single-threaded runtime, and a task stays where it was spawned (decision 47).
+//!
+//! ```text
+//!   main      listeners, peers, rounds of reads, shard 0, 2, 4     connections 0, 2, 4, ...
+//!   node-1    shard 1, 3, 5                                        connections 1, 3, 5, ...
+//! ```
+//!
+//! A write reaches its shard through a queue. A read is looked up on the thread of its connection, so one hot key can be
+//! read by all cores.
+
+use std::future::poll_fn;
+use std::io;
+use std::num::NonZeroUsize;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+use super::{Task, spawn};
+
+/// As much as Linux gives the main thread: a request must not depend on which thread serves it.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Where tasks run. Cheap to clone. The default is the caller's runtime alone, as simulations need.
+#[derive(Clone, Debug, Default)]
+pub struct Threads {
+    /// Empty where there is only one.
+    runtimes: Arc<[Handle]>,
+    connections: Arc<AtomicUsize>,
+}
+
+/// On drop, stops all threads but the main one, and their tasks with them.
+#[derive(Debug, Default)]
+pub struct StopOnDrop {
+    stops: Vec<oneshot::Sender<()>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.stops.clear();
+        // A panic was printed where it happened.
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+impl Threads {
+    /// Starts threads until there are `count`, including `main`. At shutdown, blocking work gets `grace` to finish.
+    pub fn start(
+        main: &Handle,
+        count: NonZeroUsize,
+        grace: Duration,
+    ) -> io::Result<(Self, StopOnDrop)> {
+        let (mut runtimes, mut others) = (vec![main.clone()], StopOnDrop::default());
+        if count == NonZeroUsize::MIN {
+            return Ok((Self::default(), others));
+        }
+        for number in 1..count.get() {
+            let runtime = Builder::new_current_thread().enable_all().build()?;
+            runtimes.push(runtime.handle().clone());
+            let (stop, stopped) = oneshot::channel();
+            others.stops.push(stop);
+            let thread = std::thread::Builder::new().name(format!("node-{number}"));
+            others.threads.push(thread.stack_size(STACK_BYTES).spawn(move || {
+                // Closed, never sent.
+                drop(runtime.block_on(stopped));
+                runtime.shutdown_timeout(grace);
+            })?);
+        }
+        Ok((Self { runtimes: runtimes.into(), connections: Arc::default() }, others))
+    }
+
+    /// Spawns a task on thread `number`, modulo the thread count; the main thread is 0.
+    pub fn spawn_on(
+        &self,
+        number: usize,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) -> Task<()> {
+        let _entered = self.runtime(number).map(Handle::enter);
+        spawn(future)
+    }
+
+    /// Awaits `future` here, while the tasks that it spawns go to the thread of this `number`.
+    pub async fn spawning_on<F: Future>(&self, number: usize, future: F) -> F::Output {
+        let (runtime, mut future) = (self.runtime(number), pin!(future));
+        poll_fn(|context| {
+            let _entered = runtime.map(Handle::enter);
+            future.as_mut().poll(context)
+        })
+        .await
+    }
+
+    /// Serves a connection on the next thread, round-robin. If it cannot be moved there, it is closed.
+    pub fn serve<F>(&self, stream: TcpStream, serve: impl FnOnce(TcpStream) -> F) -> io::Result<()>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let runtime = self.runtime(self.connections.fetch_add(1, Ordering::Relaxed));
+        let _entered = runtime.map(Handle::enter);
+        // Otherwise the accepting thread would get each request's event and have to wake the other.
+        let stream = match runtime {
+            Some(_) => TcpStream::from_std(stream.into_std()?)?,
+            None => stream,
+        };
+        drop(spawn(serve(stream)));
+        Ok(())
+    }
+
+    fn runtime(&self, number: usize) -> Option<&Handle> {
+        self.runtimes.get(number.checked_rem(self.runtimes.len())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread::{self, ThreadId};
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::sys::runtime::with_seed;
+
+    fn threads(count: usize) -> (Threads, StopOnDrop) {
+        Threads::start(&Handle::current(), NonZeroUsize::new(count).unwrap(), Duration::ZERO)
+            .unwrap()
+    }
+
+    async fn thread_of(threads: &Threads, number: usize) -> ThreadId {
+        let spawning = async { spawn(async { thread::current().id() }).await.unwrap() };
+        with_seed(1, threads.spawning_on(number, spawning)).await
+    }
+
+    #[tokio::test]
+    async fn tasks_go_to_the_thread_of_their_number() {
+        let ((one, _), (two, _stop), main) = (threads(1), threads(2), thread::current().id());
+        assert_eq!([thread_of(&one, 0).await, thread_of(&one, 1).await], [main; 2]);
+        assert_eq!([thread_of(&two, 0).await, thread_of(&two, 2).await], [main; 2]);
+        assert_ne!(thread_of(&two, 1).await, main);
+        assert_eq!(thread_of(&two, 1).await, thread_of(&two, 3).await);
+    }
+
+    #[tokio::test]
+    async fn connections_are_served_by_the_threads_in_turn() {
+        let ((threads, _stop), listener) =
+            (threads(3), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let mut names = Vec::new();
+        for _ in 0..4 {
+            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (stream, _) = listener.accept().await.unwrap();
+            let tell_name = async |mut stream: TcpStream| {
+                let name = thread::current().name().unwrap().to_owned();
+                stream.write_all(name.as_bytes()).await.unwrap();
+            };
+            with_seed(1, async { threads.serve(stream, tell_name).unwrap() }).await;
+            let mut name = String::new();
+            client.read_to_string(&mut name).await.unwrap();
+            names.push(name);
+        }
+        let main = thread::current().name().unwrap().to_owned();
+        assert_eq!(names, [&main, "node-1", "node-2", &main]);
+    }
+}

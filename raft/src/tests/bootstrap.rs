@@ -1,0 +1,503 @@
+//! Bootstrap: refusals, concurrent calls, interruptions, and addresses that are wrong or change.
+
+use steadfast_codec::types::{ReplicaId, Term, Vote};
+
+use super::*;
+use crate::transport::bootstrap::Release;
+
+fn release(cluster: u128) -> Bytes {
+    Release { cluster: ClusterId(cluster) }.encode()
+}
+
+impl Host {
+    fn is_claimed(&self) -> bool {
+        self.node.status().member.is_some()
+    }
+}
+
+#[test]
+fn a_node_by_itself_is_its_own_majority() {
+    with_hosts(1, |hosts, _fabric| async move {
+        founded(&hosts).await;
+        sleep(PATIENCE).await;
+        assert_eq!(hosts[0].node.unready(), None, "also when nobody has written for long");
+        hosts[0].put(1).await.expect("it needs nobody else");
+        let table = hosts[0].node.inner.ctx.table();
+        assert_eq!(table.meta().release(), own_release(), "every node runs it");
+    });
+}
+
+#[test]
+fn a_refusal_releases_what_an_earlier_call_had_claimed() {
+    with_hosts(4, |hosts, _fabric| async move {
+        hosts[1].take(&claim(9, 1, &[1, 7, 8])).await;
+        for host in [0, 2, 3] {
+            hosts[host].take(&claim(7, host, &[0, 1, 2, 3])).await;
+        }
+        // Host 1 comes before hosts 2 and 3, which this call does not come to.
+        let refused = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
+        assert!(matches!(refused, InitError::Conflict(_)), "{refused}");
+        for host in [0, 2, 3] {
+            assert!(!hosts[host].is_claimed(), "host {host}");
+        }
+        hosts[0].init(&[0, 2, 3]).await.expect("all are free");
+    });
+}
+
+#[test]
+fn a_founder_keeps_its_claim_while_another_may_hold_one() {
+    with_hosts(4, |hosts, fabric| async move {
+        hosts[1].take(&claim(9, 1, &[1, 7, 8])).await;
+        for host in [0, 2, 3] {
+            hosts[host].take(&claim(7, host, &[0, 1, 2, 3])).await;
+        }
+        fabric.partition("m0", "m3");
+        let error = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
+        assert!(error.to_string().contains("not every claim could be released"), "{error}");
+        assert!(hosts[0].is_claimed() && hosts[3].is_claimed());
+        fabric.heal_all();
+        let refused = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
+        assert!(matches!(refused, InitError::Conflict(_)), "{refused}");
+        assert!(!hosts[0].is_claimed() && !hosts[3].is_claimed());
+    });
+}
+
+#[test]
+fn a_node_that_is_claimed_and_cannot_join_is_not_taken_for_free() {
+    with_hosts(2, |mut hosts, fabric| async move {
+        let unreadable = Some((ShardId::META, io::ErrorKind::Other));
+        hosts.push(start_new(&fabric, 2, Oddity { unreadable, ..Oddity::default() }).await);
+        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("host 2 cannot join");
+        assert!(matches!(error, InitError::Unavailable(_)), "{error}");
+        assert!(error.to_string().contains("the disk does not answer"), "{error}");
+        assert!(hosts.iter().all(Host::is_claimed), "nobody forgets");
+        hosts[2].unreadable.lock().expect("nobody panics").take();
+        hosts[0].init(&[0, 1, 2]).await.expect("the same call goes on");
+    });
+}
+
+#[test]
+fn claimed_node_is_not_free_after_its_disk_failed() {
+    with_hosts(1, |hosts, _fabric| async move {
+        let inner = &hosts[0].node.inner;
+        hosts[0].disk.fail_next_sync();
+        let claimed = inner.bootstrap.handle_claim(claim(7, 0, &[0, 1, 2]).encode()).await;
+        assert_eq!(claimed.expect_err("nobody knows").reason, Reason::NotNow);
+        assert!(hosts[0].has_failed().await.is_some());
+        for cluster in [7, 8] {
+            let released = inner.bootstrap.handle_release(release(cluster)).await;
+            assert_eq!(released.expect_err("nobody knows").reason, Reason::NotNow);
+        }
+        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("its disk failed");
+        assert!(matches!(error, InitError::Unavailable(_)), "{error}");
+    });
+}
+
+#[test]
+fn nobody_joins_without_a_claim() {
+    with_hosts(1, |hosts, _fabric| async move {
+        let error = hosts[0].node.inner.membership.join().await.expect_err("it was never claimed");
+        assert!(error.contains("no longer claimed"), "{error}");
+        assert!(hosts[0].node.inner.replicas.get(ShardId::META).is_none());
+    });
+}
+
+/// Two calls through one node, the second so much later, while host 2 becomes free in between.
+fn found_twice_at_once(later: Duration) {
+    with_hosts(3, |hosts, fabric| async move {
+        fabric.set_latency(Duration::from_millis(20), Duration::from_millis(20));
+        hosts[2].take(&claim(9, 2, &[2, 7, 8])).await;
+        for host in [0, 1] {
+            hosts[host].take(&claim(7, host, &[0, 1, 2])).await;
+        }
+        let second = async {
+            sleep(later).await;
+            hosts[0].init(&[0, 1, 2]).await
+        };
+        let free = async {
+            // Host 2 has refused the first call by then: it was asked after host 1, and each of the two
+            // takes eight ways of 20 ms, to connect, to shake hands twice and to be asked.
+            sleep(Duration::from_millis(350)).await;
+            let freed = hosts[2].node.inner.bootstrap.handle_release(release(9)).await;
+            assert_eq!(freed, Ok(Verdict::Done));
+        };
+        let (first, second, ()) = tokio::join!(hosts[0].init(&[0, 1, 2]), second, free);
+        assert!(first.is_err(), "{later:?}: host 2 was another's");
+        if let Err(error) = second {
+            panic!("{later:?}: all are free by then: {error}");
+        }
+        for host in &hosts {
+            host.whole(6).await;
+        }
+    });
+}
+
+#[test]
+fn two_calls_through_one_node_do_not_cross() {
+    for step in 0..12 {
+        found_twice_at_once(Duration::from_millis(20 * step));
+    }
+}
+
+#[test]
+fn a_call_that_would_wait_for_another_too_long_changes_nothing() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let turn = hosts[0].node.inner.bootstrap.lock().await;
+        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("another founds");
+        assert!(matches!(error, InitError::NotBegun(_)), "{error}");
+        assert!(error.to_string().contains("this request changed nothing"), "{error}");
+        drop(turn);
+        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+    });
+}
+
+#[test]
+fn a_node_that_founds_is_not_released_under_its_call() {
+    with_hosts(3, |hosts, _fabric| async move {
+        hosts[1].take(&claim(7, 1, &[0, 1, 2])).await;
+        let inner = &hosts[1].node.inner;
+        let turn = inner.bootstrap.lock().await;
+        let refused = inner.bootstrap.handle_release(release(7)).await.expect_err("it founds");
+        assert_eq!(refused.reason, Reason::NotNow);
+        assert!(hosts[1].is_claimed());
+        drop(turn);
+        assert_eq!(inner.bootstrap.handle_release(release(7)).await, Ok(Verdict::Done));
+        assert!(!hosts[1].is_claimed());
+    });
+}
+
+#[test]
+fn founding_again_what_was_founded_needs_nobody() {
+    with_hosts(4, |mut hosts, _fabric| async move {
+        let answer = hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        hosts[0].whole(6).await;
+        hosts.remove(2).stop().await;
+        let again = hosts[0].init(&[0, 1, 2]).await.expect("it exists");
+        assert_eq!((again.cluster, again.founded), (answer.cluster, false));
+        for other in [&[0, 1, 3][..], &[0, 2, 1], &[0, 1, 2, 3]] {
+            let error = hosts[0].init(other).await.expect_err("it has other nodes");
+            assert!(matches!(error, InitError::Conflict(_)), "{error}");
+        }
+        let other = InitRequest { shards: 5, ..request(&[0, 1, 2]) };
+        let error = hosts[0].node.init(other, Instant::now() + PATIENCE).await;
+        assert!(matches!(error, Err(InitError::Conflict(_))), "{error:?}");
+    });
+}
+
+#[test]
+fn a_release_whose_connection_breaks_is_carried_out() {
+    with_hosts(1, |hosts, _fabric| async move {
+        hosts[0].take(&claim(7, 0, &[0, 1, 2])).await;
+        let inner = &hosts[0].node.inner;
+        let mut releasing = Box::pin(inner.bootstrap.handle_release(release(7)));
+        while futures_util::poll!(&mut releasing).is_pending() {
+            tokio::task::yield_now().await;
+            if inner.replicas.get(ShardId::META).is_some_and(|shard| shard.halted().is_some()) {
+                break;
+            }
+        }
+        drop(releasing);
+        sleep(Duration::from_secs(1)).await;
+        assert!(!hosts[0].is_claimed());
+        assert!(inner.replicas.get(ShardId::META).is_none());
+        hosts[0].take(&claim(8, 0, &[0, 1, 2])).await;
+        assert_eq!(hosts[0].has_failed().await, None);
+    });
+}
+
+#[test]
+fn a_node_that_cannot_take_its_place_again_must_stop() {
+    with_hosts(1, |hosts, _fabric| async move {
+        hosts[0].take(&claim(7, 0, &[0, 1, 2])).await;
+        let unreadable = Some((ShardId::META, io::ErrorKind::Other));
+        *hosts[0].unreadable.lock().expect("nobody panics") = unreadable;
+        let inner = &hosts[0].node.inner;
+        let log = inner.ctx.directory.wal().group(GroupId::first(ShardId::META));
+        let mut releasing = Box::pin(inner.bootstrap.handle_release(release(7)));
+        assert!(futures_util::poll!(&mut releasing).is_pending());
+        // It runs after the release has begun to stop the replica, and before that has stopped.
+        runtime::spawn(async move {
+            let leader = ReplicaId::new(NodeId(2), 1);
+            let vote = Vote { term: Term { number: 1, leader }, committed: false };
+            log.save_vote(vote, Box::new(|| ())).await.expect("the log is open");
+        });
+        let released = releasing.await;
+        assert_eq!(released.expect_err("it voted").reason, Reason::NotNow);
+        let why = hosts[0].has_failed().await.expect("it has no replica of the meta shard");
+        assert!(why.contains("the disk does not answer"), "{why}");
+        assert!(hosts[0].is_claimed());
+    });
+}
+
+#[test]
+fn a_cluster_can_be_founded_after_a_refusal_in_another_order() {
+    with_hosts(6, |hosts, _fabric| async move {
+        hosts[3].take(&claim(9, 3, &[3, 4, 5])).await;
+        for host in [0, 1, 2] {
+            hosts[host].take(&claim(7, host, &[0, 1, 2, 3])).await;
+        }
+        // By now hosts 1 and 2 know each other, as nodes 2 and 3.
+        sleep(Duration::from_secs(5)).await;
+        let refused = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 3 is another's");
+        assert!(matches!(refused, InitError::Conflict(_)), "{refused}");
+        hosts[0].init(&[0, 5, 2]).await.expect("all are free");
+        for host in [0, 2, 5] {
+            assert_eq!(hosts[host].has_failed().await, None);
+            hosts[host].put(1).await.expect("it serves");
+        }
+    });
+}
+
+#[test]
+fn a_release_of_another_cluster_leaves_the_replica_alone() {
+    with_hosts(3, |hosts, _fabric| async move {
+        hosts[1].take(&claim(7, 1, &[0, 1, 2])).await;
+        let inner = &hosts[1].node.inner;
+        assert!(inner.replicas.get(ShardId::META).is_some(), "it was claimed");
+        let cluster = ClusterId(1);
+        let body = Release { cluster }.encode();
+        inner.bootstrap.handle_release(body).await.expect("it is answered");
+        assert!(inner.replicas.get(ShardId::META).is_some(), "it is still claimed");
+    });
+}
+
+#[test]
+fn joining_twice_at_once_opens_one_replica() {
+    with_hosts(3, |mut hosts, _fabric| async move {
+        let inner = &hosts[0].node.inner;
+        inner.ctx.directory.claim(claim(7, 0, &[0, 1, 2])).await.expect("it is free");
+        let (one, other) = tokio::join!(inner.membership.join(), inner.membership.join());
+        one.expect("it is claimed");
+        other.expect("it is claimed");
+        let Host { life, node, .. } = hosts.remove(0);
+        node.halt().await;
+        drop(node);
+        let ended = timeout(PATIENCE, async {
+            while 0 < life.strong_count() {
+                sleep(Duration::from_millis(1)).await;
+            }
+        });
+        ended.await.expect("nobody runs a second replica");
+    });
+}
+
+#[test]
+fn a_claim_that_could_not_be_released_is_not_forgotten() {
+    with_hosts(4, |hosts, fabric| async move {
+        fabric.set_latency(Duration::from_millis(20), Duration::from_millis(20));
+        hosts[2].take(&claim(9, 2, &[2, 7, 8])).await;
+        for host in [0, 1] {
+            hosts[host].take(&claim(7, host, &[0, 1, 2])).await;
+        }
+        // Host 1 has answered by then, and host 2 is being asked.
+        let cut = async {
+            sleep(Duration::from_millis(180)).await;
+            fabric.partition("m0", "m1");
+        };
+        let (refused, ()) = tokio::join!(hosts[0].init(&[0, 1, 2]), cut);
+        let error = refused.expect_err("host 2 refuses");
+        assert!(matches!(error, InitError::Unavailable(_)), "{error}");
+        assert!(error.to_string().contains("not every claim could be released"), "{error}");
+
+        // Once host 1 can be reached, the same call releases it, and other nodes found a cluster.
+        fabric.heal_all();
+        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("host 2 still refuses");
+        assert!(matches!(error, InitError::Conflict(_)), "{error}");
+        hosts[0].init(&[0, 1, 3]).await.expect("all three are free");
+    });
+}
+
+#[test]
+fn a_wrong_address_on_the_list_claims_nobody() {
+    with_hosts(3, |hosts, _fabric| async move {
+        let error = hosts[0].init(&[0, 1, 9]).await.expect_err("there is no host 9");
+        assert!(matches!(error, InitError::NotBegun(_)), "{error}");
+        assert!(error.to_string().contains("nothing was changed"), "{error}");
+        for host in [0, 1] {
+            assert_eq!(hosts[host].node.status().member, None);
+        }
+        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+    });
+}
+
+#[test]
+fn a_caller_in_a_hurry_is_told_in_time_that_nothing_was_changed() {
+    with_hosts(3, |hosts, fabric| async move {
+        fabric.partition("m0", "m2");
+        let deadline = Instant::now() + Duration::from_millis(100);
+        let error = hosts[0].node.init(request(&[0, 1, 2]), deadline).await;
+        let error = error.expect_err("host 2 cannot be reached");
+        assert!(matches!(error, InitError::NotBegun(_)), "{error}");
+        assert!(Instant::now() <= deadline + Duration::from_millis(1), "it is late");
+        assert_eq!(hosts[1].node.status().member, None);
+    });
+}
+
+/// Cuts the founding of a cluster off at one point, kills a host there, and goes on.
+fn cut_off(after: Duration, victim: usize, asked: usize) {
+    with_hosts(3, |mut hosts, fabric| async move {
+        fabric.set_latency(Duration::from_millis(2), Duration::from_millis(9));
+        let first = timeout(after, hosts[0].init(&[0, 1, 2])).await;
+        let host = hosts.remove(victim);
+        hosts.insert(victim, host.restart(&fabric, victim).await);
+        let deadline = Instant::now() + 3 * PATIENCE;
+        // A claim that its founder forgot is released, or taken up, by whoever holds it.
+        let answer = loop {
+            match hosts[asked].init(&[0, 1, 2]).await {
+                Ok(answer) => break answer,
+                Err(error) => assert!(Instant::now() < deadline, "{after:?} {victim}: {error}"),
+            }
+        };
+        if let Ok(Ok(first)) = first {
+            assert_eq!((first.cluster, answer.founded), (answer.cluster, false));
+        }
+        for host in &hosts {
+            host.whole(6).await;
+            let (cluster, _) = host.node.status().member.expect("it belongs to one");
+            assert_eq!(cluster, answer.cluster, "one cluster");
+            assert_eq!(host.groups(), groups(6), "no stray group");
+            assert_eq!(host.has_failed().await, None);
+        }
+        every_shard_serves(&hosts, 6).await;
+    });
+}
+
+#[test]
+fn founding_goes_on_wherever_it_was_cut_off() {
+    for step in 0..8_u32 {
+        let after = Duration::from_millis(u64::from(step) * 130);
+        let victim = step as usize % 3;
+        // Whoever holds no claim cannot go on with one, so the first node is asked.
+        cut_off(after, victim, 0);
+    }
+}
+
+#[test]
+fn other_numbers_are_another_cluster() {
+    with_hosts(4, |hosts, _fabric| async move {
+        let ask = async |shards, replicas| {
+            let request = InitRequest { shards, replicas, ..request(&[0, 1, 2]) };
+            hosts[0].node.init(request, Instant::now() + PATIENCE).await
+        };
+        let bad = [(0, 3), (limits::SHARDS_MAX + 1, 3), (6, 0), (6, 1), (6, 2), (6, 4), (6, 5)];
+        for (shards, replicas) in bad {
+            let error = ask(shards, replicas).await.expect_err("no cluster is like that");
+            assert!(matches!(error, InitError::BadRequest(_)), "{error}");
+            assert!(error.to_string().contains("nothing was changed"), "{error}");
+        }
+        for host in &hosts {
+            assert_eq!(host.node.status().member, None);
+        }
+        assert!(ask(2, 3).await.expect("all are free").founded);
+        let error = ask(3, 3).await.expect_err("it has two shards");
+        assert!(matches!(error, InitError::Conflict(_)), "{error}");
+        assert!(error.to_string().contains("with 2 shards"), "{error}");
+        assert!(!ask(2, 3).await.expect("it exists").founded);
+    });
+}
+
+#[test]
+fn a_node_under_the_address_of_another_founds_nothing() {
+    with_hosts(3, |hosts, fabric| async move {
+        let disk = SimDisk::new(3);
+        disk.create_dir_all(Path::new("/data")).expect("there is room");
+        let other = start_on(&fabric, 3, disk, &address(1)).await.expect("it starts");
+        let error = other.init(&[0, 1, 2]).await.expect_err("host 1 is there");
+        assert!(error.to_string().contains("another node responds there"), "{error}");
+        assert!(error.to_string().contains("nothing was changed"), "{error}");
+        assert_eq!(other.node.status().member, None);
+        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+    });
+}
+
+#[test]
+fn an_address_of_another_node_on_the_list_is_refused() {
+    with_hosts(3, |hosts, fabric| async move {
+        // Host 3 listens where it says, but is advertised under another name.
+        let disk = SimDisk::new(3);
+        disk.create_dir_all(Path::new("/data")).expect("there is room");
+        let alias = Address("elsewhere:7401".into());
+        let other = start_on(&fabric, 3, disk, &alias).await.expect("it starts");
+        let error = hosts[0].init(&[0, 1, 3]).await.expect_err("it is not known as that");
+        assert!(error.to_string().contains("advertised as elsewhere:7401"), "{error}");
+        assert_eq!(other.node.status().member, None);
+        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+    });
+}
+
+#[test]
+fn a_node_that_moved_is_found_where_it_is() {
+    with_hosts(3, |mut hosts, fabric| async move {
+        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        let disk = hosts.remove(2).stop().await;
+        let moved = start_on(&fabric, 5, disk, &address(5)).await.expect("it starts");
+        moved.ready().await;
+        let told = timeout(PATIENCE, async {
+            loop {
+                let table = hosts[0].node.inner.ctx.table();
+                let record = &table.meta().nodes()[&NodeId(3)];
+                if record.addresses.peer == "m5:7401" {
+                    return record.addresses.http.clone();
+                }
+                sleep(Duration::from_millis(10)).await;
+            }
+        });
+        assert_eq!(told.await.expect("the map follows"), "http://m5:7301");
+        assert_eq!(moved.node.status().nodes[2].peer, address(5));
+        assert_eq!(hosts[1].node.status().nodes[2].peer, address(5));
+        moved.put(1).await.expect("it serves");
+    });
+}
+
+/// Stops the hosts of these indexes and starts them elsewhere; each asks at the new place of the first.
+async fn move_all(hosts: &mut [Host], indexes: &[usize], fabric: &Fabric, seeds: &'static [usize]) {
+    let mut disks = Vec::new();
+    for index in indexes {
+        let idle = start(fabric, 90 + index).await;
+        disks.push(std::mem::replace(&mut hosts[*index], idle).stop().await);
+    }
+    for (index, disk) in indexes.iter().zip(disks) {
+        let (place, odd) = (10 + index, Oddity { seeds, ..Oddity::default() });
+        let moved = start_odd(fabric, place, disk, &address(place), odd).await;
+        hosts[*index] = moved.expect("it starts elsewhere");
+    }
+}
+
+#[test]
+fn a_cluster_whose_nodes_moved_at_the_same_time_heals() {
+    // Two of them, each of which may have led shard 0, and all, with one of them as a hint.
+    let cases: [(&[usize], &'static [usize]); 4] =
+        [(&[0, 1], &[]), (&[1, 2], &[]), (&[0, 2], &[]), (&[0, 1, 2], &[11])];
+    for (moving, seeds) in cases {
+        with_hosts(3, |mut hosts, fabric| async move {
+            hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+            hosts[0].put(1).await.expect("it serves");
+            move_all(&mut hosts, moving, &fabric, seeds).await;
+            for host in &hosts {
+                host.ready().await;
+                // Until all have found each other a connection may end under a write.
+                let served = timeout(PATIENCE, async {
+                    while host.put(2).await.is_err() {
+                        sleep(Duration::from_millis(10)).await;
+                    }
+                });
+                served.await.expect("it serves");
+            }
+            let known = timeout(PATIENCE, async {
+                let place =
+                    |index| address(if moving.contains(&index) { 10 + index } else { index });
+                for (index, host) in hosts.iter().enumerate() {
+                    let listed = |index: usize| {
+                        let node = NodeId(u32::try_from(index + 1).expect("few"));
+                        host.node.inner.ctx.table().meta().nodes()[&node].addresses.peer.clone()
+                    };
+                    while (0..3).any(|index| listed(index) != place(index).0) {
+                        sleep(Duration::from_millis(10)).await;
+                    }
+                    assert!(host.node.unready().is_none(), "host {index}");
+                }
+            });
+            known.await.expect("the map follows");
+        });
+    }
+}

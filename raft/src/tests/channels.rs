@@ -1,0 +1,129 @@
+//! Messages between nodes.
+
+use super::*;
+use crate::service::pubsub::notifications::NotifyFlags;
+use crate::service::pubsub::{Interest, Subscriber};
+
+/// Somebody who listens to `news` at a host.
+fn listener(host: &Host) -> Subscriber {
+    let mut subscriber = host.node.subscriber(|| panic!("he takes what comes"));
+    subscriber.subscribe(Interest::Channel, b"news");
+    subscriber
+}
+
+async fn publish(host: &Host, number: usize) {
+    let payload = number.to_string();
+    let published = host.node.publish(Interest::Channel, b"news", payload.as_bytes()).await;
+    published.expect("a short name");
+}
+
+/// Returns the numbers that come until this one does.
+async fn until(subscriber: &mut Subscriber, last: usize) -> Vec<usize> {
+    let mut numbers = Vec::new();
+    while numbers.last() != Some(&last) {
+        let told = timeout(PATIENCE, subscriber.messages_ready()).await;
+        assert!(told.is_ok(), "nothing comes after {:?}", numbers.last());
+        for delivery in subscriber.take(1_000) {
+            let text = str::from_utf8(&delivery.message.payload).expect("text");
+            numbers.push(text.parse().expect("a number"));
+        }
+    }
+    numbers
+}
+
+#[test]
+fn messages_reach_subscribers_at_every_node_in_order() {
+    with_hosts(3, |hosts, _fabric| async move {
+        founded(&hosts).await;
+        let mut listeners: Vec<_> = hosts.iter().map(listener).collect();
+        for number in 0..5_000 {
+            publish(&hosts[0], number).await;
+        }
+        for listener in &mut listeners {
+            assert!(until(listener, 4_999).await.into_iter().eq(0..5_000));
+        }
+        let names = [Bytes::from("news"), Bytes::from("other")];
+        assert_eq!(hosts[1].node.listeners(Interest::Channel, &names).await, [3, 0]);
+        let here = hosts[1].node.via(Route::Redirect);
+        assert_eq!(here.listeners(Interest::Channel, &names).await, [1, 0]);
+        listeners.remove(1);
+        let listened = hosts[1].node.listened(Interest::Channel, b"n*").await;
+        assert_eq!(Vec::from_iter(listened), ["news"]);
+        assert!(here.listened(Interest::Channel, b"n*").await.is_empty());
+    });
+}
+
+#[test]
+fn a_node_that_was_cut_off_misses_messages_and_gets_none_twice() {
+    with_hosts(3, |hosts, fabric| async move {
+        founded(&hosts).await;
+        let mut listener = listener(&hosts[1]);
+        publish(&hosts[0], 0).await;
+        assert_eq!(until(&mut listener, 0).await, [0]);
+        fabric.partition("m0", "m1");
+        for number in 1..=100 {
+            publish(&hosts[0], number).await;
+            sleep(Duration::from_millis(300)).await;
+        }
+        fabric.heal_all();
+        let mut number = 100;
+        while listener.waiting() == 0 {
+            number += 1;
+            publish(&hosts[0], number).await;
+            sleep(Duration::from_millis(300)).await;
+            assert!(number < 1_000, "they find each other again");
+        }
+        publish(&hosts[0], number + 1).await;
+        let heard = until(&mut listener, number + 1).await;
+        assert!(heard.is_sorted_by(|a, b| a < b), "{heard:?}");
+        assert!(heard.len() < number, "it was cut off");
+    });
+}
+
+#[test]
+fn publishers_wait_only_briefly_for_a_stuck_node() {
+    with_hosts(3, |hosts, fabric| async move {
+        founded(&hosts).await;
+        let mut listener = listener(&hosts[2]);
+        fabric.cut("m0", "m1");
+        let started = Instant::now();
+        let payload = vec![7; 1 << 20];
+        for _ in 0..3 * limits::RELAYED_BYTES_MAX / payload.len() {
+            let published = hosts[0].node.publish(Interest::Channel, b"news", &payload).await;
+            assert_eq!(published, Ok(0));
+            while listener.take(1).is_empty() {
+                listener.messages_ready().await;
+            }
+        }
+        assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
+    });
+}
+
+#[test]
+fn notifications_reach_every_node_once_and_outlive_a_restart() {
+    with_hosts(4, |mut hosts, fabric| async move {
+        founded(&hosts).await;
+        for host in &hosts {
+            host.ready().await;
+        }
+        let mut listeners: Vec<_> = hosts.iter().map(listener).collect();
+        listeners.iter_mut().for_each(|it| it.subscribe(Interest::Channel, b"__keyevent@0__:set"));
+        let flags = NotifyFlags::parse(b"E$").unwrap();
+        hosts[0].node.set_notify_flags(flags).await;
+        for (number, host) in hosts.iter().enumerate() {
+            host.node.write(put(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
+        }
+        for listener in &mut listeners {
+            assert_eq!(until(listener, 3).await, [0, 1, 2, 3]);
+        }
+        let restarted = hosts.remove(0).restart(&fabric, 0).await;
+        let learned = async {
+            while restarted.node.notify_flags() != flags {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, learned).await.expect("its peers send the setting");
+        restarted.node.set_notify_flags(NotifyFlags::default()).await;
+        assert!(hosts.iter().all(|host| host.node.notify_flags() == NotifyFlags::default()));
+    });
+}

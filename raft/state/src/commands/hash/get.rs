@@ -1,0 +1,181 @@
+//! Reading hashes.
+
+use steadfast_codec::types::Key;
+
+use super::Seen;
+use crate::commands::args::Args;
+use crate::commands::scan::Names;
+use crate::commands::{Failure, Keys, Operation, Read, Run, scan};
+use crate::entry::call::Output;
+use crate::keyspace::View;
+use crate::keyspace::map::Pair;
+use crate::keyspace::sequence::Item;
+use crate::permissions::Category;
+
+const INSTEAD: &str = "read it in parts with HSCAN";
+
+/// Returns the value of a field.
+pub const HGET: Operation = Operation {
+    name: "HGET",
+    words: "key field",
+    summary: "Returns the value of a hash field.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let (key, field) = (args.key()?, args.value()?);
+        Ok(Box::new(move |view| {
+            let hash = Seen::find(view, &key)?;
+            Ok(value(hash.and_then(|hash| hash.get(field.as_bytes()))))
+        }))
+    }),
+};
+
+/// Returns the values of several fields.
+pub const HMGET: Operation = Operation {
+    name: "HMGET",
+    words: "key field [field ...]",
+    summary: "Returns the values of multiple hash fields.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let (key, fields) = (args.key()?, args.values()?);
+        Ok(Box::new(move |view| {
+            let (hash, mut room) = (Seen::find(view, &key)?, view.room());
+            let values = fields.iter().map(|field| {
+                let found = value(hash.and_then(|hash| hash.get(field.as_bytes())));
+                room.take(found, "ask for fewer fields at once")
+            });
+            Ok(Output::List(values.collect::<Result<_, _>>()?))
+        }))
+    }),
+};
+
+/// Returns all fields with their values.
+pub const HGETALL: Operation = Operation {
+    name: "HGETALL",
+    words: "key",
+    summary: "Returns all fields and values of a hash.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let key = args.key()?;
+        Ok(Box::new(move |view| {
+            let (hash, mut room) = (Seen::find(view, &key)?, view.room());
+            let pairs =
+                hash.into_iter().flat_map(|hash| hash.iter()).map(|Pair { name, value }| {
+                    let name = room.take(Output::Bytes(name.to_bytes()), INSTEAD)?;
+                    Ok((name, room.take(Output::Bytes(value.to_bytes()), INSTEAD)?))
+                });
+            Ok(Output::Map(pairs.collect::<Result<_, Failure>>()?))
+        }))
+    }),
+};
+
+/// Returns all fields.
+pub const HKEYS: Operation = Operation {
+    name: "HKEYS",
+    words: "key",
+    summary: "Returns all field names of a hash.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| all(args, |pair| pair.name)),
+};
+
+/// Returns all values.
+pub const HVALS: Operation = Operation {
+    name: "HVALS",
+    words: "key",
+    summary: "Returns all values of a hash.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| all(args, |pair| pair.value)),
+};
+
+/// Counts fields.
+pub const HLEN: Operation = Operation {
+    name: "HLEN",
+    words: "key",
+    summary: "Returns the number of fields in a hash.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let key = args.key()?;
+        Ok(Box::new(move |view| Ok(Output::count(Seen::find(view, &key)?.map_or(0, Seen::count)))))
+    }),
+};
+
+/// Checks whether a field exists.
+pub const HEXISTS: Operation = Operation {
+    name: "HEXISTS",
+    words: "key field",
+    summary: "Returns whether a hash has a field.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let (key, field) = (args.key()?, args.value()?);
+        Ok(Box::new(move |view| {
+            let hash = Seen::find(view, &key)?;
+            let exists = hash.is_some_and(|hash| hash.get(field.as_bytes()).is_some());
+            Ok(Output::Integer(exists.into()))
+        }))
+    }),
+};
+
+/// Returns the length of a value.
+pub const HSTRLEN: Operation = Operation {
+    name: "HSTRLEN",
+    words: "key field",
+    summary: "Returns the length of a hash field's value.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let (key, field) = (args.key()?, args.value()?);
+        Ok(Box::new(move |view| {
+            let hash = Seen::find(view, &key)?;
+            let value = hash.and_then(|hash| hash.get(field.as_bytes()));
+            Ok(Output::count(value.map_or(0, Item::len)))
+        }))
+    }),
+};
+
+/// Returns random fields.
+pub const HRANDFIELD: Operation = Operation {
+    name: "HRANDFIELD",
+    words: "key [count [WITHVALUES]]",
+    summary: "Returns random fields of a hash. A negative count allows duplicates.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        scan::random(args, "WITHVALUES", names, |pair| Output::Bytes(pair.value.to_bytes()))
+    }),
+};
+
+/// Iterates with a cursor.
+pub const HSCAN: Operation = Operation {
+    name: "HSCAN",
+    words: scan::WORDS,
+    summary: "Iterates over a hash. The cursor starts and ends at 0.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        scan::scan(args, names, |pair| Some(Output::Bytes(pair.value.to_bytes())))
+    }),
+};
+
+fn names<'a>(view: &'a View<'_>, key: &Key) -> Result<Option<Names<'a>>, Failure> {
+    Ok(Seen::find(view, key)?.map(Names::Fields))
+}
+
+fn value(value: Option<Item<'_>>) -> Output {
+    value.map_or(Output::Nil, |value| Output::Bytes(value.to_bytes()))
+}
+
+fn all(args: &mut Args<'_>, part: for<'a> fn(Pair<'a>) -> Item<'a>) -> Result<Read, Failure> {
+    let key = args.key()?;
+    Ok(Box::new(move |view| {
+        let (hash, mut room) = (Seen::find(view, &key)?, view.room());
+        let pairs = hash.into_iter().flat_map(|hash| hash.iter());
+        let parts = pairs.map(|pair| room.take(Output::Bytes(part(pair).to_bytes()), INSTEAD));
+        Ok(Output::List(parts.collect::<Result<_, _>>()?))
+    }))
+}

@@ -1,0 +1,137 @@
+//! Changing hashes.
+
+use steadfast_codec::types::Value;
+
+use super::Hash;
+use crate::commands::args::{Args, integer};
+use crate::commands::number::{long_float, sum};
+use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::entry::call::Output;
+use crate::keyspace::sequence::Item;
+use crate::permissions::Category;
+
+/// Sets fields.
+pub const HSET: Operation = Operation {
+    name: "HSET",
+    words: "key field value [field value ...]",
+    summary: "Sets hash fields and returns the number added.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| set(args, Output::count)),
+};
+
+/// Its old form.
+pub const HMSET: Operation = Operation {
+    name: "HMSET",
+    words: "key field value [field value ...]",
+    summary: "Sets hash fields.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| set(args, |_new| Output::Done)),
+};
+
+/// Sets a field unless it exists.
+pub const HSETNX: Operation = Operation {
+    name: "HSETNX",
+    words: "key field value",
+    summary: "Sets a hash field only if it does not exist.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let (key, field, value) = (args.key()?, args.value()?, args.value()?);
+        Ok(Box::new(move |edit| {
+            let now = edit.now();
+            let is_new = edit.update(&key, |hash: &mut Hash| {
+                let is_new = hash.get(field.as_bytes(), now).is_none();
+                Ok(is_new && hash.set(field.as_bytes(), value.as_bytes(), now))
+            });
+            Ok(Output::Integer(is_new?.into()))
+        }))
+    }),
+};
+
+/// Removes fields.
+pub const HDEL: Operation = Operation {
+    name: "HDEL",
+    words: "key field [field ...]",
+    summary: "Deletes hash fields and returns the number deleted.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let (key, fields) = (args.key()?, args.values()?);
+        Ok(Box::new(move |edit| {
+            let now = edit.now();
+            let removed = edit.update(&key, |hash: &mut Hash| {
+                Ok(fields.iter().filter(|field| hash.remove(field.as_bytes(), now)).count())
+            });
+            Ok(Output::count(removed?))
+        }))
+    }),
+};
+
+/// Increments an integer field.
+pub const HINCRBY: Operation = Operation {
+    name: "HINCRBY",
+    words: "key field increment",
+    summary: "Increments a hash field by an integer.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let (key, field, by) = (args.key()?, args.value()?, args.integer()?);
+        Ok(Box::new(move |edit| {
+            let now = edit.now();
+            let sum = edit.update(&key, |hash: &mut Hash| {
+                let before = match hash.get(field.as_bytes(), now) {
+                    None => 0,
+                    Some(value) => {
+                        integer(value.bytes()).ok_or("ERR hash value is not an integer")?
+                    }
+                };
+                let overflow = "ERR increment or decrement would overflow";
+                let sum = before.checked_add(by).ok_or(overflow)?;
+                hash.keep(field.as_bytes(), sum.to_string().as_bytes(), now);
+                Ok(sum)
+            });
+            Ok(Output::Integer(sum?))
+        }))
+    }),
+};
+
+/// Increments a float field.
+pub const HINCRBYFLOAT: Operation = Operation {
+    name: "HINCRBYFLOAT",
+    words: "key field increment",
+    summary: "Increments a hash field by a floating-point number.",
+    category: Category::Hash,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let (key, field, by) = (args.key()?, args.value()?, args.value()?);
+        if long_float(by.as_bytes())?.is_infinite() {
+            return Err("ERR value is NaN or Infinity".into());
+        }
+        Ok(Box::new(move |edit| {
+            let now = edit.now();
+            let sum = edit.update(&key, |hash: &mut Hash| {
+                let before = hash.get(field.as_bytes(), now).map_or(&b"0"[..], Item::bytes);
+                long_float(before).map_err(|_no_number| "ERR hash value is not a float")?;
+                let sum = sum(before, by.as_bytes())?;
+                hash.keep(field.as_bytes(), sum.as_bytes(), now);
+                Ok(sum)
+            });
+            Ok(Output::Bytes(sum?.into()))
+        }))
+    }),
+};
+
+fn set(args: &mut Args<'_>, answer: fn(usize) -> Output) -> Result<Write, Failure> {
+    let (key, pairs) = (args.key()?, args.pairs()?);
+    Ok(Box::new(move |edit| {
+        let now = edit.now();
+        let added = edit.update(&key, |hash: &mut Hash| {
+            let mut set =
+                |field: &Value, value: &Value| hash.set(field.as_bytes(), value.as_bytes(), now);
+            Ok(pairs.iter().filter(|(field, value)| set(field, value)).count())
+        });
+        Ok(answer(added?))
+    }))
+}

@@ -1,0 +1,69 @@
+//! Deleting keys, by name or by prefix.
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Release};
+
+use crate::commands::args::SYNTAX_ERROR;
+use crate::commands::{Keys, Operation, Run};
+use crate::entry::call::Output;
+use crate::entry::{CommandResult, Condition};
+use crate::keyspace::Edit;
+use crate::permissions::Category;
+
+/// Removes a key.
+pub fn delete(edit: &mut Edit<'_>, key: &Key, condition: Condition) -> CommandResult {
+    match edit.check(key, condition) {
+        Ok(()) => CommandResult::Deleted { existed: edit.remove(key) },
+        Err(current) => CommandResult::ConditionFailed { current },
+    }
+}
+
+/// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
+/// during an upgrade from 0.2, the call is repeated until none is left.
+pub const DELPREFIX: Operation = Operation {
+    name: "DELPREFIX",
+    words: "prefix count [ALL]",
+    summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
+    category: Category::Keyspace,
+    keys: Keys::NONE,
+    run: Run::Write(|args| {
+        let prefix = args.bytes()?.clone();
+        let count = usize::try_from(args.integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
+        let takes_all = match args.option().as_deref() {
+            None => false,
+            Some("ALL") => {
+                args.since(Release::V0_3);
+                true
+            }
+            Some(_) => return Err(SYNTAX_ERROR.into()),
+        };
+        Ok(Box::new(move |edit| {
+            let (keys, more) = edit.keys(&prefix, count, limits::SCAN_VISITS_MAX);
+            let (deleted, more) = if more && takes_all {
+                (edit.remove_prefix(&prefix), false)
+            } else {
+                (keys.iter().filter(|key| edit.remove(key)).count(), more)
+            };
+            Ok(Output::List(vec![Output::count(deleted), Output::Integer(more.into())]))
+        }))
+    }),
+};
+
+/// Deletes several keys.
+pub const DEL: Operation = Operation {
+    name: "DEL",
+    words: "key [key ...]",
+    summary: "Deletes keys and returns the number deleted.",
+    category: Category::Keyspace,
+    keys: Keys::ALL,
+    run: Run::Write(|args| {
+        let keys = args.keys()?;
+        Ok(Box::new(move |edit| {
+            let deleted = keys.iter().filter(|key| edit.remove(key)).count();
+            Ok(Output::Integer(i64::try_from(deleted).expect("a bounded count")))
+        }))
+    }),
+};
+
+/// An alias: deletion never blocks other commands here.
+pub const UNLINK: Operation = Operation { name: "UNLINK", ..DEL };

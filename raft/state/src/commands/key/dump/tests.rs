@@ -1,0 +1,197 @@
+//! What Redis dumps, and what is dumped here.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use steadfast_codec::types::{Key, Revision};
+
+use super::*;
+use crate::commands::stream::Stream;
+use crate::commands::stream::group::Pending;
+use crate::commands::stream::id::Id;
+
+fn bytes(hex: &str) -> Vec<u8> {
+    let digits = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16));
+    digits.collect::<Result<_, _>>().expect("hexadecimal")
+}
+
+fn strings(words: &[&str]) -> Vec<Vec<u8>> {
+    words.iter().map(|word| word.as_bytes().to_vec()).collect()
+}
+
+#[track_caller]
+fn check(dumped: &str, expected: impl Into<Option<Collection>>) {
+    let expected = expected.into().expect("a collection");
+    assert_eq!(restored(&bytes(dumped)), Ok(Content::Collection(expected)), "{dumped}");
+}
+
+/// As Redis 7 dumps them.
+#[test]
+fn what_redis_dumps_is_restored() {
+    for (dumped, value) in [
+        ("000568656c6c6f0a006372df766534200a", "hello"),
+        ("00c139300a009d94ea2793fc08b9", "12345"),
+        ("00c0f90a005e26d130d7a242ab", "-7"),
+        ("00c2a08601000a00f12403506f2fa674", "100000"),
+        ("00c3094064016161e057000161610a00e8a3b507b06df271", &"a".repeat(100)),
+    ] {
+        let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
+        assert_eq!(restored(&bytes(dumped)), Ok(Content::Value(value)));
+    }
+    let fields = strings(&["f", "v", "n", "-7", "long", "abc"]);
+    let packed =
+        "101e1e0000000600816602817602816e02dff902846c6f6e67058361626304ff0a0021211fd2f35f0d54";
+    check(packed, hash(&fields));
+    check("04020161c0010162c0020a0017143a96eba75d5c", hash(&strings(&["a", "1", "b", "2"])));
+    let (least, many) = (i64::MIN.to_string(), "x".repeat(20));
+    let items = ["a", "12345", "-1", "4096", "100000", "3000000000", &least, "", &many];
+    let packed = "120102c33640461d460000000900816102f1393003dfff02f1001003f2a0860104f4005ed0b2201c020009f42004400005800980019478e00a000115ff0a00dde9f5266e44f030";
+    check(packed, list(&strings(&items)));
+    let nodes = "1202020a0a0000000100816102ff020a0a0000000100816202ff0a00aa4ac1805e293d2e";
+    check(nodes, list(&strings(&["a", "b"])));
+    let numbers = "0b140400000003000000feffffff01000000701101000a0030527df8cc311f3b";
+    check(numbers, set(&strings(&["1", "-2", "70000"])));
+    check("0202c00101610a00b064e3d36cb07eb6", set(&strings(&["a", "1"])));
+    let scored = || sorted_set(&strings(&["a", "1.5", "b", "inf", "c", "-3"]));
+    let packed =
+        "111d1d0000000600816302dffd0281610283312e350481620283696e6604ff0a008ad580ebec10beeb";
+    check(packed, scored());
+    let plain =
+        "05030162000000000000f07f0161000000000000f83f016300000000000008c00a00e197ea03b65076bb";
+    check(plain, scored());
+}
+
+#[test]
+fn streams_of_redis_are_restored() {
+    let dumped = "13011000000000000000050000000000000007405b5b00000020000301010102018166028167020001020100010001817602f13930030501020100010101817702dfff02050100010401dffb020101856f7468657206817802060101010501dff902010181660284676f6e65050601ff030a0005070a00040103677270050881ffffffffffffffff020000000000000005000000000000000767ed7496a2010000010000000000000005000000000000000867ed7496a201000001020469646c656fed7496a201000000026d6567ed7496a20100000200000000000000050000000000000007000000000000000500000000000000080a009cd1e340b8b515fd";
+    let Ok(Content::Collection(Collection::Stream(stream))) = restored(&bytes(dumped)) else {
+        panic!("it is a stream")
+    };
+    let shown = stream.entries(stream.all()).map(|entry| {
+        let fields = entry.fields().map(|it| format!(" {}", it.bytes().escape_ascii()));
+        format!("{}{}", entry.id, fields.collect::<String>())
+    });
+    let entries = ["5-7 f v g 12345", "5-8 f w g -1", "9-2 other x"];
+    assert_eq!(shown.collect::<Vec<_>>(), entries);
+    let head = stream.head();
+    assert_eq!((head.last, head.deleted, head.added), (Id::new(10, 0), Id::new(10, 0), 4));
+    let group = stream.group(b"grp").expect("it is there");
+    assert_eq!((group.last, group.read), (Id::new(5, 8), None));
+    let taken = |name: &[u8]| {
+        let consumer = stream.consumer(group, name).expect("it is there");
+        let taken = stream.taken(stream.taken_by(consumer, &(Id::ZERO..=Id::MAX)));
+        taken.map(|id| id.to_string()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!([taken(b"me"), taken(b"idle")], ["5-7 5-8", ""]);
+}
+
+/// As its releases before 7 packed them.
+#[test]
+fn ziplists_are_restored() {
+    let zipped = "0a1d1d0000001a0000000400 00f3 02f6 020b48656c6c6f20576f726c64 0dfef9 ff";
+    let mut payload = bytes(&zipped.replace(' ', ""));
+    let len = u8::try_from(payload.len() - 2).expect("short");
+    (payload[1], payload[2]) = (len, len);
+    let mut input = &payload[1..];
+    let items = strings(&["2", "5", "Hello World", "-7"]);
+    assert_eq!(packed::collection(payload[0], &mut input), Some(list(&items)));
+}
+
+/// Returns a stream with these entries, of which a consumer has taken some.
+fn stream(entries: &[Vec<Vec<u8>>]) -> Collection {
+    let mut stream = Stream::default();
+    let group = stream.add_group(b"g", Id::new(7, 0), Some(7));
+    let consumer = stream.see(group, b"c", LogTime(5)).number;
+    for (n, fields) in (1..).zip(entries) {
+        let fields: Vec<_> = fields.iter().map(|it| Bytes::copy_from_slice(it)).collect();
+        // Their sequence numbers descend.
+        let id = Id::new(n, 1_000 - n);
+        stream.add(id, &fields);
+        if n % 3 == 0 {
+            stream.give(group, id, Pending { consumer, delivered_at: LogTime(n << 40), times: n });
+        }
+    }
+    stream.into()
+}
+
+fn any_collection() -> impl Strategy<Value = Collection> {
+    let bytes = || vec(any::<u8>(), 0..80);
+    let strings = vec(bytes(), 1..90);
+    prop_oneof![
+        strings.clone().prop_map(|items| list(&items)),
+        strings.clone().prop_map(|members| {
+            let mut set = Set::default();
+            members.iter().for_each(|member| {
+                set.add(member);
+            });
+            set.into()
+        }),
+        strings.prop_map(|names| {
+            let mut hash = Hash::default();
+            names.iter().for_each(|name| {
+                hash.add(name, &name.repeat(2), None);
+            });
+            hash.into()
+        }),
+        vec(vec(bytes(), 2), 0..250).prop_map(|entries| stream(&entries)),
+        vec((bytes(), any::<i32>()), 1..90).prop_map(|members| {
+            let mut set = SortedSet::default();
+            for (member, score) in members {
+                set.set(&member, f64::from(score) / 3.0);
+            }
+            set.into()
+        }),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn what_is_dumped_is_restored(value in vec(any::<u8>(), 0..70_000), it in any_collection()) {
+        let key = Key::try_from(Bytes::from("k")).expect("short");
+        let value = Value::try_from(Bytes::from(value)).expect("short");
+        let plain = Stored::new(&key, &value, Revision(1), None);
+        prop_assert_eq!(restored(&dumped(&plain)), Ok(Content::Value(value)));
+        let stored = Stored::collected(&key, it.clone(), Revision(1), None);
+        prop_assert_eq!(restored(&dumped(&stored)), Ok(Content::Collection(it)));
+    }
+
+    #[test]
+    fn any_bytes_are_read_or_refused(kind in 0..22_u8, mut payload in vec(any::<u8>(), 0..300)) {
+        payload.insert(0, kind);
+        payload.put_u16_le(VERSION);
+        let crc = CRC64.checksum(&payload);
+        payload.put_u64_le(crc);
+        drop(restored(&payload));
+    }
+}
+
+#[test]
+fn bloom_filters_are_restored_as_they_were_dumped() {
+    let mut filter = Bloom::default();
+    assert!(filter.load(&bytes("000000000000000000000000000000050002070000000000000001")));
+    assert!(filter.load(&[bytes("0001000000000000"), vec![7; 64]].concat()));
+    assert_eq!(round_trip(filter.clone().into()), Ok(Content::Collection(filter.into())));
+}
+
+fn round_trip(collection: Collection) -> Result<Content, Failure> {
+    let key = Key::try_from(Bytes::from("k")).unwrap();
+    restored(&dumped(&Stored::collected(&key, collection, Revision(1), None)))
+}
+
+#[test]
+fn items_longer_than_a_value_are_refused() {
+    let long = list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
+    assert_eq!(round_trip(long).err(), Some(BAD_FORMAT.into()));
+}
+
+#[test]
+fn groups_of_redis_6_get_their_count_of_entries_read() {
+    // No entries, the last id 5-0, and a group `g` that is there.
+    let Some(Collection::Stream(stream)) =
+        collection(stream::FIRST, &mut &bytes("0000050001016705000000")[..])
+    else {
+        panic!("it is a stream")
+    };
+    assert_eq!(stream.group(b"g").unwrap().read, Some(0));
+}

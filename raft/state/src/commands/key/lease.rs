@@ -1,0 +1,40 @@
+//! Leases on cache misses, so that only one of many clients fetches the value.
+//!
+//! ```text
+//!   MISSLEASE k 10000 -> 41      no such key: the holder stores it if its version is still 41
+//!   MISSLEASE k 10000 -> -9800   another client holds the lease, for this many ms
+//!   DEL k                        ends it, and what was fetched before is refused
+//! ```
+
+use steadfast_codec::limits;
+use steadfast_codec::types::TtlMs;
+
+use crate::commands::{Keys, Operation, Run};
+use crate::entry::call::Output;
+use crate::permissions::Category;
+
+/// The lease gives a missing key a version, which conditional writes compare with.
+pub const MISSLEASE: Operation = Operation {
+    name: "MISSLEASE",
+    words: "key milliseconds",
+    summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
+    category: Category::String,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let key = args.key()?;
+        let ms = u64::try_from(args.integer()?).unwrap_or(0);
+        if !(1..=limits::LEASE_MS_MAX).contains(&ms) {
+            return Err("ERR a lease lasts between 1 ms and an hour".into());
+        }
+        Ok(Box::new(move |edit| {
+            if edit.get(&key).is_some() {
+                return Ok(Output::Nil);
+            }
+            if let Some(deadline) = edit.leased_until(&key) {
+                return Ok(Output::Integer(-(deadline.0 - edit.now().0).cast_signed()));
+            }
+            let deadline = edit.deadline(TtlMs(ms));
+            Ok(Output::Integer(edit.lease(&key, deadline).0.cast_signed()))
+        }))
+    }),
+};

@@ -1,0 +1,84 @@
+//! Moving and copying what is under a key. Both keys are in one slot.
+
+use steadfast_codec::types::Key;
+
+use crate::commands::args::{SYNTAX_ERROR, database};
+use crate::commands::{Failure, Keys, Operation, Run};
+use crate::entry::call::Output;
+use crate::keyspace::Edit;
+use crate::permissions::Category;
+
+/// Moves a value.
+pub const RENAME: Operation = Operation {
+    name: "RENAME",
+    words: "key newkey",
+    summary: "Renames a key, overwriting the destination.",
+    category: Category::Keyspace,
+    keys: Keys::TWO,
+    run: Run::Write(|args| {
+        let (from, to) = (args.key()?, args.key()?);
+        Ok(Box::new(move |edit| rename(edit, &from, &to, true).map(|_moved| Output::Done)))
+    }),
+};
+
+/// Moves a value unless the target exists.
+pub const RENAMENX: Operation = Operation {
+    name: "RENAMENX",
+    words: "key newkey",
+    summary: "Renames a key only if the destination does not exist.",
+    category: Category::Keyspace,
+    keys: Keys::TWO,
+    run: Run::Write(|args| {
+        let (from, to) = (args.key()?, args.key()?);
+        Ok(Box::new(move |edit| Ok(Output::Integer(rename(edit, &from, &to, false)?.into()))))
+    }),
+};
+
+/// Copies a value.
+pub const COPY: Operation = Operation {
+    name: "COPY",
+    words: "source destination [DB 0] [REPLACE]",
+    summary: "Copies a key. Overwrites the destination only with REPLACE.",
+    category: Category::Keyspace,
+    keys: Keys::TWO,
+    run: Run::Copy(|args| {
+        let (from, to) = (args.key()?, args.key()?);
+        let mut replace = false;
+        while let Some(option) = args.option() {
+            match &*option {
+                "REPLACE" => replace = true,
+                "DB" if 0 < args.left() => database(args.bytes()?)?,
+                _ => return Err(SYNTAX_ERROR.into()),
+            }
+        }
+        if from == to {
+            return Err("ERR source and destination objects are the same".into());
+        }
+        Ok(Box::new(move |edit| {
+            let copied = (replace || edit.get(&to).is_none()) && copy(edit, &from, &to);
+            Ok(Output::Integer(copied.into()))
+        }))
+    }),
+};
+
+fn rename(edit: &mut Edit<'_>, from: &Key, to: &Key, replace: bool) -> Result<bool, Failure> {
+    if edit.get(from).is_none() {
+        return Err("ERR no such key".into());
+    }
+    if !replace && edit.get(to).is_some() {
+        return Ok(false);
+    }
+    if from != to {
+        copy(edit, from, to);
+        edit.remove(from);
+    }
+    Ok(true)
+}
+
+/// Copies a value with its deadline. Returns whether there was one.
+fn copy(edit: &mut Edit<'_>, from: &Key, to: &Key) -> bool {
+    let Some(stored) = edit.get(from) else { return false };
+    let (content, deadline) = (stored.content(), stored.deadline());
+    edit.put_content(to, content, deadline);
+    true
+}

@@ -1,0 +1,263 @@
+//! `SORT`: sorting the items of a list or a set, optionally by other keys.
+//!
+//! ```text
+//!   SORT {game}players BY {game}level:* GET # GET {game}name:*->first
+//!                         the item takes the place of the star     the item itself, a field of a hash
+//! ```
+//!
+//! The keys that a pattern names must be in the same slot: its hash tag determines the slot, like that of a key.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use steadfast_codec::types::{Key, Slot};
+
+use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::hash::Seen;
+use crate::commands::list::List;
+use crate::commands::number::float;
+use crate::commands::{Failure, Keys, Operation, Run, WRONG_TYPE};
+use crate::entry::call::{Call, Output};
+use crate::keyspace::View;
+use crate::keyspace::collection::{Collection, Content};
+use crate::permissions::Category;
+
+/// Sorts, and may store the result.
+pub const SORT: Operation = Operation {
+    name: "SORT",
+    words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]",
+    summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
+    category: Category::Keyspace,
+    keys: Keys::SORTED,
+    run: Run::Copy(|args| {
+        let mut sort = Sort::parse(args, true)?;
+        let destination = sort.destination.take();
+        Ok(Box::new(move |edit| {
+            let Some(destination) = destination else { return sort.answer(&edit.view()) };
+            let (mut list, view) = (List::default(), edit.view());
+            for item in sort.sorted(&view, true)? {
+                sort.told(&view, &item)
+                    .into_iter()
+                    .for_each(|it| list.push(&it.unwrap_or_default()));
+            }
+            let count = list.len();
+            edit.put_content(&destination, Content::Collection(list.into()), None);
+            Ok(Output::count(count))
+        }))
+    }),
+};
+
+/// Sorts. A [`SORT`] that stores nothing becomes this.
+pub const SORT_RO: Operation = Operation {
+    name: "SORT_RO",
+    words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
+    summary: "Read-only variant of SORT.",
+    category: Category::Keyspace,
+    keys: Keys::SORTED,
+    run: Run::Read(|args| {
+        let sort = Sort::parse(args, false)?;
+        Ok(Box::new(move |view| sort.answer(view)))
+    }),
+};
+
+/// In a pattern: the item.
+const ITEM: &[u8] = b"#";
+
+/// Returns the options with their arguments.
+fn options(words: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
+    let mut rest = words.get(1..).unwrap_or_default().iter();
+    std::iter::from_fn(move || {
+        loop {
+            let option = rest.next()?.to_ascii_uppercase();
+            match option.as_slice() {
+                b"LIMIT" => drop(rest.nth(1)),
+                b"BY" | b"GET" | b"STORE" => return Some((option, rest.next()?)),
+                _ => {}
+            }
+        }
+    })
+}
+
+/// Returns the keys that options name, and the patterns of keys.
+pub fn keys(words: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+    let is_key = |(option, word): &(Vec<u8>, &Bytes)| option == b"STORE" || word.contains(&b'*');
+    options(words).filter(is_key).map(|(_, word)| word)
+}
+
+/// Turns a call that stores nothing into a read, which needs no log entry.
+pub fn reading(mut call: Call) -> Call {
+    let is_sort = Operation::numbered(call.operation).is_some_and(|it| it.name == SORT.name);
+    if is_sort && options(&call.words).all(|(option, _)| option != b"STORE") {
+        call.operation = Operation::named(SORT_RO.name.as_bytes()).expect("it is listed").0;
+    }
+    call
+}
+
+/// Checks that patterns name keys of this slot, with Redis Cluster's errors.
+pub fn check_patterns(words: &[Bytes], slot: Slot) -> Result<(), Failure> {
+    for (option, pattern) in options(words) {
+        if option == b"STORE" || !pattern.contains(&b'*') {
+            continue;
+        }
+        // Another item in place of the star changes the slot, unless the star is outside the hash tag.
+        let other = pattern.iter().map(|byte| if *byte == b'*' { b'+' } else { *byte });
+        let slots = [Slot::of_bytes(pattern), Slot::of_bytes(&other.collect::<Vec<_>>())];
+        if slots != [slot; 2] {
+            let option = String::from_utf8_lossy(&option);
+            return Err(Failure(format!("ERR {option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots.").into()));
+        }
+    }
+    Ok(())
+}
+
+/// The parsed arguments.
+#[derive(Debug)]
+struct Sort {
+    key: Key,
+    /// The pattern to sort by, if not the items themselves.
+    by: Option<Bytes>,
+    /// The patterns to return for each item, if not the item itself.
+    get: Vec<Bytes>,
+    limit: Option<(i64, i64)>,
+    descending: bool,
+    alpha: bool,
+    destination: Option<Key>,
+}
+
+/// An item with its sort key. Items without one come first.
+struct Weighed {
+    item: Bytes,
+    number: f64,
+    text: Option<Bytes>,
+}
+
+impl Sort {
+    fn parse(args: &mut Args<'_>, may_store: bool) -> Result<Self, Failure> {
+        let (key, by, get) = (args.key()?, None, Vec::new());
+        let (limit, destination) = (None, None);
+        let mut sort = Self { key, by, get, limit, descending: false, alpha: false, destination };
+        while let Some(option) = args.option() {
+            match option.as_str() {
+                "ASC" => sort.descending = false,
+                "DESC" => sort.descending = true,
+                "ALPHA" => sort.alpha = true,
+                "LIMIT" if 1 < args.left() => {
+                    sort.limit = Some((args.integer()?, args.integer()?));
+                }
+                "BY" if 0 < args.left() => sort.by = Some(args.bytes()?.clone()),
+                "GET" if 0 < args.left() => sort.get.push(args.bytes()?.clone()),
+                "STORE" if may_store && 0 < args.left() => sort.destination = Some(args.key()?),
+                _ => return Err(SYNTAX_ERROR.into()),
+            }
+        }
+        Ok(sort)
+    }
+
+    fn answer(&self, view: &View<'_>) -> Result<Output, Failure> {
+        let (mut room, mut told) = (view.room(), Vec::new());
+        for item in self.sorted(view, false)? {
+            for it in self.told(view, &item) {
+                let it = it.map_or(Output::Nil, Output::Bytes);
+                told.push(room.take(it, "ask for a part with LIMIT")?);
+            }
+        }
+        Ok(Output::List(told))
+    }
+
+    /// Returns the reply for an item: itself, or the value of each pattern.
+    fn told(&self, view: &View<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
+        if self.get.is_empty() {
+            return vec![Some(item.clone())];
+        }
+        self.get.iter().map(|pattern| found(view, pattern, item)).collect()
+    }
+
+    /// Returns the items that are asked for, in order.
+    fn sorted(&self, view: &View<'_>, stores: bool) -> Result<Vec<Bytes>, Failure> {
+        let Some(stored) = view.get(&self.key) else { return Ok(Vec::new()) };
+        let collection = stored.collection().ok_or(WRONG_TYPE)?;
+        // A pattern without a star disables sorting. A stored result still has a defined order.
+        let is_set = matches!(collection, Collection::Set(_));
+        let by = self.by.as_ref();
+        let any_order = by.is_some_and(|by| !by.contains(&b'*'));
+        let (by, any_order, alpha) = match any_order {
+            true if is_set && stores => (None, false, true),
+            _ => (by.filter(|_| !any_order), any_order, self.alpha),
+        };
+        let patterns = usize::from(by.is_some()) + self.get.len();
+        view.visits().take(collection.len().saturating_mul(1 + patterns))?;
+        let mut items: Vec<Bytes> = match collection {
+            Collection::List(list) => list.iter().map(|item| item.to_bytes()).collect(),
+            Collection::Set(set) => set.iter().map(|it| it.name.to_bytes()).collect(),
+            Collection::SortedSet(set) => {
+                set.range(0..set.len()).map(|it| it.member.to_bytes()).collect()
+            }
+            Collection::Hash(_) | Collection::Stream(_) | Collection::Bloom(_) => {
+                return Err(WRONG_TYPE.into());
+            }
+        };
+        if !any_order {
+            let weighed = items.into_iter().map(|item| weigh(view, by, alpha, item));
+            let mut weighed = weighed.collect::<Result<Vec<_>, Failure>>()?;
+            weighed.sort_by(|a, b| a.compare(b, alpha, by.is_some()));
+            items = weighed.into_iter().map(|it| it.item).collect();
+        }
+        if self.descending && (!any_order || matches!(collection, Collection::SortedSet(_))) {
+            items.reverse();
+        }
+        let (offset, count) = self.limit.unwrap_or((0, -1));
+        let offset = usize::try_from(offset).unwrap_or(0);
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        Ok(items.into_iter().skip(offset).take(count).collect())
+    }
+}
+
+fn weigh(
+    view: &View<'_>,
+    by: Option<&Bytes>,
+    alpha: bool,
+    item: Bytes,
+) -> Result<Weighed, Failure> {
+    let text = match by {
+        Some(by) => found(view, by, &item),
+        None => Some(item.clone()),
+    };
+    let number = match &text {
+        // As in C, an empty string parses as 0.
+        Some(text) if !alpha && !text.is_empty() => {
+            float(text).or(Err("ERR One or more scores can't be converted into double"))?
+        }
+        _ => 0.0,
+    };
+    Ok(Weighed { item, number, text })
+}
+
+impl Weighed {
+    fn compare(&self, other: &Self, alpha: bool, has_pattern: bool) -> Ordering {
+        if alpha && has_pattern {
+            return self.text.cmp(&other.text);
+        }
+        let by_number = if alpha { Ordering::Equal } else { self.number.total_cmp(&other.number) };
+        by_number.then_with(|| self.item.cmp(&other.item))
+    }
+}
+
+/// Resolves a pattern for an item, to a value or a hash field.
+fn found(view: &View<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
+    if pattern == ITEM {
+        return Some(item.clone());
+    }
+    let star = pattern.iter().position(|byte| *byte == b'*')?;
+    let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = behind.windows(2).position(|two| two == b"->").filter(|at| at + 2 < behind.len());
+    let (behind, field) = match arrow {
+        Some(at) => (&behind[..at], Some(&behind[at + 2..])),
+        None => (behind, None),
+    };
+    // No key is as long as that.
+    let key = Key::try_from(Bytes::from([before, item, behind].concat())).ok()?;
+    match field {
+        None => Some(view.string(&key).ok()??.value().into_bytes()),
+        Some(field) => Some(Seen::find(view, &key).ok()??.get(field)?.to_bytes()),
+    }
+}

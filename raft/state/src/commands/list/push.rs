@@ -1,0 +1,61 @@
+//! Pushing items onto lists.
+
+use super::{End, List};
+use crate::commands::args::Args;
+use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::entry::call::Output;
+use crate::permissions::Category;
+
+/// Pushes items at the front.
+pub const LPUSH: Operation = Operation {
+    name: "LPUSH",
+    words: "key item [item ...]",
+    summary: "Prepends elements to a list and returns its length.",
+    category: Category::List,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| push(args, End::Left, true)),
+};
+
+/// Pushes items at the back.
+pub const RPUSH: Operation = Operation {
+    name: "RPUSH",
+    words: "key item [item ...]",
+    summary: "Appends elements to a list and returns its length.",
+    category: Category::List,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| push(args, End::Right, true)),
+};
+
+/// Pushes items at the front of an existing list.
+pub const LPUSHX: Operation = Operation {
+    name: "LPUSHX",
+    words: "key item [item ...]",
+    summary: "Like LPUSH, but only if the list exists.",
+    category: Category::List,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| push(args, End::Left, false)),
+};
+
+/// Pushes items at the back of an existing list.
+pub const RPUSHX: Operation = Operation {
+    name: "RPUSHX",
+    words: "key item [item ...]",
+    summary: "Like RPUSH, but only if the list exists.",
+    category: Category::List,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| push(args, End::Right, false)),
+};
+
+fn push(args: &mut Args<'_>, end: End, creates: bool) -> Result<Write, Failure> {
+    let (key, items) = (args.key()?, args.values()?);
+    Ok(Box::new(move |edit| {
+        if !creates && edit.find::<List>(&key)?.is_none() {
+            return Ok(Output::Integer(0));
+        }
+        let len = edit.update(&key, |list: &mut List| {
+            items.iter().for_each(|item| list.put(end, item.as_bytes()));
+            Ok(list.len())
+        });
+        Ok(Output::count(len?))
+    }))
+}

@@ -1,0 +1,85 @@
+//! `INCR` and its family: numbers, stored as their decimal text.
+
+use steadfast_codec::types::Key;
+
+use super::replace;
+use crate::commands::args::{NOT_AN_INTEGER, integer};
+use crate::commands::number::{long_float, sum};
+use crate::commands::{Keys, Operation, Run, Write};
+use crate::entry::call::Output;
+use crate::keyspace::stored::Plain;
+use crate::permissions::Category;
+
+/// Adds one.
+pub const INCR: Operation = Operation {
+    name: "INCR",
+    words: "key",
+    summary: "Increments an integer by one.",
+    category: Category::String,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| Ok(add(args.key()?, 1))),
+};
+
+/// Subtracts one.
+pub const DECR: Operation = Operation {
+    name: "DECR",
+    words: "key",
+    summary: "Decrements an integer by one.",
+    category: Category::String,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| Ok(add(args.key()?, -1))),
+};
+
+/// Adds an amount.
+pub const INCRBY: Operation = Operation {
+    name: "INCRBY",
+    words: "key increment",
+    summary: "Increments an integer.",
+    category: Category::String,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| Ok(add(args.key()?, args.integer()?))),
+};
+
+/// Subtracts an amount.
+pub const DECRBY: Operation = Operation {
+    name: "DECRBY",
+    words: "key decrement",
+    summary: "Decrements an integer.",
+    category: Category::String,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let (key, by) = (args.key()?, args.integer()?);
+        Ok(add(key, by.checked_neg().ok_or("ERR decrement would overflow")?))
+    }),
+};
+
+/// Adds a float.
+pub const INCRBYFLOAT: Operation = Operation {
+    name: "INCRBYFLOAT",
+    words: "key increment",
+    summary: "Increments a floating-point number.",
+    category: Category::String,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let (key, by) = (args.key()?, args.bytes()?.clone());
+        long_float(&by)?;
+        Ok(Box::new(move |edit| {
+            let before = edit.string(&key)?.map_or(&b"0"[..], Plain::value_bytes);
+            let text = sum(before, &by)?.into_bytes();
+            replace(edit, &key, text.clone())?;
+            Ok(Output::Bytes(text.into()))
+        }))
+    }),
+};
+
+fn add(key: Key, by: i64) -> Write {
+    Box::new(move |edit| {
+        let before = match edit.string(&key)? {
+            None => 0,
+            Some(stored) => integer(stored.value_bytes()).ok_or(NOT_AN_INTEGER)?,
+        };
+        let sum = before.checked_add(by).ok_or("ERR increment or decrement would overflow")?;
+        replace(edit, &key, sum.to_string().into_bytes())?;
+        Ok(Output::Integer(sum))
+    })
+}

@@ -1,0 +1,50 @@
+//! `DELIFEQ`, as in Valkey 9: releases a lock only if the caller still holds it.
+
+use crate::commands::{Keys, Operation, Run};
+use crate::entry::call::Output;
+use crate::permissions::Category;
+
+/// Deletes a key if it has the given value.
+pub const DELIFEQ: Operation = Operation {
+    name: "DELIFEQ",
+    words: "key value",
+    summary: "Deletes a key if it has this value. Returns 1 if it was deleted, otherwise 0.",
+    category: Category::String,
+    keys: Keys::FIRST,
+    run: Run::Write(|args| {
+        let (key, value) = (args.key()?, args.bytes()?.clone());
+        Ok(Box::new(move |edit| {
+            let is_equal = edit.string(&key)?.is_some_and(|stored| value == stored.value_bytes());
+            Ok(Output::Integer((is_equal && edit.remove(&key)).into()))
+        }))
+    }),
+};
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::{self, Operation, WRONG_TYPE};
+    use crate::entry::call::{Batch, Call, Output};
+    use crate::keyspace::{Changes, Keyspace};
+
+    #[test]
+    fn delifeq_deletes_only_an_equal_string() {
+        let mut keyspace = Keyspace::default();
+        for (command, expected) in [
+            ("SET lock ann", Output::Done),
+            ("DELIFEQ lock an", Output::Integer(0)),
+            ("DELIFEQ lock ann", Output::Integer(1)),
+            ("EXISTS lock", Output::Integer(0)),
+            ("DELIFEQ lock ann", Output::Integer(0)),
+            ("SADD set ann", Output::Integer(1)),
+            ("DELIFEQ set ann", Output::Failed(WRONG_TYPE.to_owned())),
+            ("EXISTS set", Output::Integer(1)),
+        ] {
+            let mut words = command.split(' ');
+            let (operation, _) = Operation::named(words.next().unwrap().as_bytes()).unwrap();
+            let calls = vec![Call { operation, words: words.map(Into::into).collect() }];
+            let batch = Batch { output_bytes_max: 64, visits_max: 16, calls, ..Batch::default() };
+            let outputs = commands::run(&batch, &mut keyspace, &mut Changes::default());
+            assert_eq!(outputs, Some(vec![expected]), "{command}");
+        }
+    }
+}

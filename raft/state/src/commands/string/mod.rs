@@ -1,0 +1,55 @@
+//! Strings: values that are plain bytes.
+
+pub mod append;
+pub mod bitfield;
+pub mod bits;
+pub mod count;
+pub mod delifeq;
+pub mod get;
+pub mod getdel;
+pub mod getex;
+pub mod hyperloglog;
+pub mod increment;
+pub mod lcs;
+pub mod put;
+pub mod set;
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Value};
+
+use super::Failure;
+use crate::commands::limit;
+use crate::keyspace::Edit;
+use crate::keyspace::stored::Stored;
+
+/// Stores another value under a key, which keeps its deadline.
+fn replace(edit: &mut Edit<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
+    let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| limit::STRING)?;
+    let deadline = edit.get(key).and_then(Stored::deadline);
+    edit.put(key, &value, deadline);
+    Ok(())
+}
+
+/// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
+fn extended(edit: &Edit<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
+    if limits::VALUE_BYTES_MAX < len {
+        return Err(limit::STRING.into());
+    }
+    let mut bytes = edit.string(key)?.map(|it| it.value_bytes().to_vec()).unwrap_or_default();
+    if bytes.len() < len {
+        bytes.resize(len, 0);
+    }
+    Ok(bytes)
+}
+
+/// Resolves a client's inclusive range within `len`; negative indexes count from the end.
+fn range(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
+    let len = i64::try_from(len).unwrap_or(i64::MAX);
+    let from_front = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
+    let (start, end) = (from_front(start), from_front(end).min(len - 1));
+    if end < start {
+        return 0..0;
+    }
+    let place = |at: i64| usize::try_from(at).unwrap_or(0);
+    place(start)..place(end) + 1
+}

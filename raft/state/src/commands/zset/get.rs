@@ -1,0 +1,111 @@
+//! Reading sorted sets, member by member.
+
+use super::{SortedSet, number, score_of};
+use crate::commands::args::Args;
+use crate::commands::{Failure, Keys, Operation, Read, Run, scan};
+use crate::entry::call::Output;
+use crate::keyspace::map::Pair;
+use crate::permissions::Category;
+
+/// Returns a score.
+pub const ZSCORE: Operation = Operation {
+    name: "ZSCORE",
+    words: "key member",
+    summary: "Returns the score of a sorted set member.",
+    category: Category::SortedSet,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let (key, member) = (args.key()?, args.value()?);
+        Ok(Box::new(move |view| {
+            let set = view.find::<SortedSet>(&key)?;
+            let score = set.and_then(|set| set.score(member.as_bytes()));
+            Ok(score.map_or(Output::Nil, number))
+        }))
+    }),
+};
+
+/// Returns several scores.
+pub const ZMSCORE: Operation = Operation {
+    name: "ZMSCORE",
+    words: "key member [member ...]",
+    summary: "Returns the scores of multiple sorted set members.",
+    category: Category::SortedSet,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let (key, members) = (args.key()?, args.values()?);
+        Ok(Box::new(move |view| {
+            let set = view.find::<SortedSet>(&key)?;
+            let score = |member: &[u8]| set.and_then(|set| set.score(member));
+            let scores = members.iter().map(|it| score(it.as_bytes()).map_or(Output::Nil, number));
+            Ok(Output::List(scores.collect()))
+        }))
+    }),
+};
+
+/// Counts members.
+pub const ZCARD: Operation = Operation {
+    name: "ZCARD",
+    words: "key",
+    summary: "Returns the number of members in a sorted set.",
+    category: Category::SortedSet,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| {
+        let key = args.key()?;
+        Ok(Box::new(move |view| {
+            Ok(Output::count(view.find::<SortedSet>(&key)?.map_or(0, SortedSet::len)))
+        }))
+    }),
+};
+
+/// Returns the rank of a member.
+pub const ZRANK: Operation = Operation {
+    name: "ZRANK",
+    words: "key member",
+    summary: "Returns a member's rank by ascending score.",
+    category: Category::SortedSet,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| rank(args, |_set, rank| rank)),
+};
+
+/// Returns the reverse rank of a member.
+pub const ZREVRANK: Operation = Operation {
+    name: "ZREVRANK",
+    words: "key member",
+    summary: "Returns a member's rank by descending score.",
+    category: Category::SortedSet,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| rank(args, |set, rank| set.len() - 1 - rank)),
+};
+
+/// Returns random members.
+pub const ZRANDMEMBER: Operation = Operation {
+    name: "ZRANDMEMBER",
+    words: "key [count [WITHSCORES]]",
+    summary: "Returns random members of a sorted set. A negative count allows duplicates.",
+    category: Category::SortedSet,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| scan::random(args, "WITHSCORES", SortedSet::names, score)),
+};
+
+/// Iterates with a cursor.
+pub const ZSCAN: Operation = Operation {
+    name: "ZSCAN",
+    words: scan::WORDS,
+    summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
+    category: Category::SortedSet,
+    keys: Keys::FIRST,
+    run: Run::Read(|args| scan::scan(args, SortedSet::names, |pair| Some(score(pair)))),
+};
+
+fn score(pair: Pair<'_>) -> Output {
+    number(score_of(pair.value.bytes()))
+}
+
+fn rank(args: &mut Args<'_>, shown: fn(&SortedSet, usize) -> usize) -> Result<Read, Failure> {
+    let (key, member) = (args.key()?, args.value()?);
+    Ok(Box::new(move |view| {
+        let set = view.find::<SortedSet>(&key)?;
+        let rank = set.and_then(|set| Some(shown(set, set.rank(member.as_bytes())?)));
+        Ok(rank.map_or(Output::Nil, Output::count))
+    }))
+}

@@ -1,0 +1,313 @@
+//! An operation of [`crate::commands`], called by number with its arguments (words), and its reply.
+//!
+//! Operations need no encoding of their own: their arguments are stored, forwarded and replayed as sent.
+//!
+//! ```text
+//!   call     operation u16 | words u16 | (length u32 | bytes) ...
+//!   batch    watched u16 | (key | revision u64) ... | output bytes max u32 | looks max u32 | seed u64
+//!            calls u16 | call ...
+//!            since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | watched u16 | since u64 ...
+//!            if bit 15 is set, never in the log: | rights
+//!   outputs  0 nothing was done | 1 | count u32 | output ...
+//!
+//!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
+//!            5 failed: length u32 | text | 6 status: length u32 | text
+//!            7 map: count u32 | (output | output) ...   8 pairs: the same   9 set: as a list
+//!            10 number: length u32 | text   11 error: the same
+//!            12 publishing: output | messages u32 | (is sharded u8 | channel | payload, as bytes) ...
+//!            13 named: as a map
+//! ```
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use steadfast_codec::types::{Key, Release, Revision};
+use steadfast_codec::{
+    Decode, DecodeError, Encode, Format, LIST32, List, Optional, Sink, Source, layout, limits,
+};
+
+use super::access::Rights;
+
+/// A call of an operation.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Call {
+    /// Its permanent number.
+    pub operation: u16,
+    /// The arguments after its name.
+    pub words: Vec<Bytes>,
+}
+
+/// Several calls, executed in order without interleaving. All keys are in one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Batch {
+    /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
+    /// the rules of that release at least. Before 0.3 it is not encoded, and neither are the next two.
+    pub release: Release,
+    /// Whether a [limit](crate::commands::limit) that one call exceeds undoes them all.
+    pub is_transaction: bool,
+    /// For each of `watched`, the shard's revision at its `WATCH`. If empty, only the keys' revisions are compared.
+    pub watched_since: Vec<Revision>,
+    /// The revision that keys must still have; 0: there must be no such key. Otherwise nothing runs, and the reply is
+    /// nil.
+    pub watched: Vec<(Key, Revision)>,
+    /// Most bytes of all replies together: a call that would exceed it is not executed. It is in the entry because
+    /// replicas must agree (D4).
+    pub output_bytes_max: u32,
+    /// Most collection items that each call scans.
+    pub visits_max: u32,
+    /// The seed for calls that choose at random.
+    pub seed: u64,
+    /// The calls. Each has its own reply: one that fails does not undo the others.
+    pub calls: Vec<Call>,
+    /// The permissions of scripts among them, for the leader that runs them. `None`: unrestricted.
+    pub script_rights: Option<Rights>,
+    /// How long they may run. The leader sets it for itself; it is never encoded.
+    pub script_time: ScriptTime,
+}
+
+/// How long the scripts of a batch may run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ScriptTime {
+    /// [`limits::SCRIPT_TIME_MAX`] each.
+    #[default]
+    Full,
+    /// [`limits::SCRIPT_BRIEF_TIME_MAX`] each. If one needs more, the whole batch has no effect.
+    Brief,
+    /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
+    Tried(Vec<(usize, String)>),
+}
+
+/// The reply of an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// No value.
+    Nil,
+    /// Success, without a value.
+    Done,
+    /// A number, a count or a flag.
+    Integer(i64),
+    /// A value.
+    Bytes(Bytes),
+    /// A word, such as `string`.
+    Status(Cow<'static, str>),
+    /// Several replies.
+    List(Vec<Self>),
+    /// Names with their values.
+    Map(Vec<(Self, Self)>),
+    /// An ordered list of pairs.
+    Pairs(Vec<(Self, Self)>),
+    /// Values by name: a map, or a list of pairs if the protocol has no maps.
+    Named(Vec<(Self, Self)>),
+    /// Distinct replies, unordered.
+    Set(Vec<Self>),
+    /// A number that may have a fraction, as its text.
+    Number(String),
+    /// It was not executed. The text begins with an error code, as in `WRONGTYPE ...`.
+    Failed(String),
+    /// An error reply of a script. Its writes are kept.
+    Error(String),
+    /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
+    Publishing(Box<Self>, Vec<Published>),
+}
+
+/// A message that a script has published.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Published {
+    /// Whether it is for a shard channel.
+    pub is_sharded: bool,
+    /// The channel's name.
+    pub channel: Bytes,
+    /// The message.
+    pub payload: Bytes,
+}
+
+impl Published {
+    /// Returns how many bytes it takes in a reply.
+    pub fn bytes(&self) -> usize {
+        1 + 4 + self.channel.len() + 4 + self.payload.len()
+    }
+}
+
+const NIL: u8 = 0;
+const DONE: u8 = 1;
+const INTEGER: u8 = 2;
+const BYTES: u8 = 3;
+const LIST: u8 = 4;
+const FAILED: u8 = 5;
+const STATUS: u8 = 6;
+const MAP: u8 = 7;
+const PAIRS: u8 = 8;
+const SET: u8 = 9;
+const NUMBER: u8 = 10;
+const ERROR: u8 = 11;
+const PUBLISHING: u8 = 12;
+const NAMED: u8 = 13;
+
+/// Set in the number of watched keys of a batch that ends with rights.
+const HAS_RIGHTS: usize = 1 << 15;
+/// Set there if it names its release.
+const HAS_RELEASE: usize = 1 << 14;
+
+/// Maximum nesting of lists: as deep as a script's reply may be.
+pub const DEPTH_MAX: u8 = 32;
+
+impl Call {
+    /// Returns how many bytes it takes when encoded.
+    pub fn bytes(&self) -> usize {
+        self.encoded_len()
+    }
+}
+
+/// The calls of a batch or of a forwarded query.
+pub const CALLS: List = List::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
+/// The replies to calls, or none if a watched key had changed.
+pub const OUTPUTS: Optional<List> = Optional(LIST32);
+
+// `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
+layout!(struct Call { operation, words });
+layout!(struct Published { is_sharded, channel, payload });
+
+impl Encode for Batch {
+    fn put(&self, out: &mut impl Sink) {
+        let has_rights = if self.script_rights.is_some() { HAS_RIGHTS } else { 0 };
+        let has_release = if Release::V0_3 <= self.release { HAS_RELEASE } else { 0 };
+        out.len16(self.watched.len() | has_rights | has_release);
+        self.watched.iter().for_each(|watched| watched.put(out));
+        (self.output_bytes_max, self.visits_max, self.seed, &self.calls).put(out);
+        if has_release != 0 {
+            (self.release, self.is_transaction, &self.watched_since).put(out);
+        }
+        self.script_rights.iter().for_each(|rights| rights.put(out));
+    }
+}
+
+impl Decode for Batch {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let count = usize::from(input.read::<u16>()?);
+        let watched = input.items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
+        let (output_bytes_max, visits_max, seed) = input.read()?;
+        let calls = CALLS.get(input)?;
+        let mut batch =
+            Self { watched, output_bytes_max, visits_max, seed, calls, ..Self::default() };
+        if count & HAS_RELEASE != 0 {
+            (batch.release, batch.is_transaction, batch.watched_since) = input.read()?;
+            if batch.release < Release::V0_3 {
+                return Err(DecodeError::OutOfBounds { what: "release of a batch" });
+            }
+        }
+        batch.script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
+        Ok(batch)
+    }
+}
+
+impl From<&Key> for Output {
+    fn from(key: &Key) -> Self {
+        Self::Bytes(Bytes::copy_from_slice(key.as_bytes()))
+    }
+}
+
+impl Output {
+    /// Returns a count.
+    pub fn count(count: usize) -> Self {
+        Self::Integer(i64::try_from(count).expect("what is in memory is counted in 64 bits"))
+    }
+
+    /// Returns its approximate size in bytes.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Nil | Self::Done | Self::Integer(_) => 9,
+            Self::Bytes(bytes) => 5 + bytes.len(),
+            Self::List(list) | Self::Set(list) => 5 + list.iter().map(Self::bytes).sum::<usize>(),
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => {
+                5 + pairs.iter().map(|(a, b)| a.bytes() + b.bytes()).sum::<usize>()
+            }
+            Self::Failed(text) | Self::Error(text) | Self::Number(text) => 5 + text.len(),
+            Self::Status(text) => 5 + text.len(),
+            Self::Publishing(answer, messages) => {
+                5 + answer.bytes() + messages.iter().map(Published::bytes).sum::<usize>()
+            }
+        }
+    }
+
+    fn get_within(input: &mut impl Source, depth: u8) -> Result<Self, DecodeError> {
+        Ok(match input.read()? {
+            NIL => Self::Nil,
+            DONE => Self::Done,
+            INTEGER => Self::Integer(input.read()?),
+            BYTES => Self::Bytes(input.read()?),
+            LIST | MAP | PAIRS | NAMED | SET | PUBLISHING if depth == 0 => {
+                return Err(DecodeError::OutOfBounds { what: "depth of lists" });
+            }
+            tag @ (LIST | SET) => {
+                let count = input.read::<u32>()?;
+                let items = (0..count).map(|_| Self::get_within(input, depth - 1));
+                let items = items.collect::<Result<_, _>>()?;
+                if tag == LIST { Self::List(items) } else { Self::Set(items) }
+            }
+            tag @ (MAP | PAIRS | NAMED) => {
+                let count = input.read::<u32>()?;
+                let mut get = || Self::get_within(input, depth - 1);
+                let pairs = (0..count).map(|_| Ok((get()?, get()?)));
+                let pairs = pairs.collect::<Result<_, DecodeError>>()?;
+                match tag {
+                    MAP => Self::Map(pairs),
+                    PAIRS => Self::Pairs(pairs),
+                    _named => Self::Named(pairs),
+                }
+            }
+            NUMBER => Self::Number(get_text(input)?),
+            FAILED => Self::Failed(get_text(input)?),
+            ERROR => Self::Error(get_text(input)?),
+            PUBLISHING => {
+                let answer = Self::get_within(input, depth - 1)?;
+                Self::Publishing(Box::new(answer), LIST32.get(input)?)
+            }
+            STATUS => Self::Status(get_text(input)?.into()),
+            tag => return Err(DecodeError::UnknownTag { what: "output", tag }),
+        })
+    }
+}
+
+impl Encode for Output {
+    fn put(&self, out: &mut impl Sink) {
+        match self {
+            Self::Nil => NIL.put(out),
+            Self::Done => DONE.put(out),
+            Self::Integer(number) => (INTEGER, number).put(out),
+            Self::Bytes(bytes) => (BYTES, bytes).put(out),
+            Self::Number(number) => put_text(out, NUMBER, number),
+            Self::List(list) => put_list(out, LIST, list),
+            Self::Set(list) => put_list(out, SET, list),
+            Self::Map(pairs) => put_list(out, MAP, pairs),
+            Self::Pairs(pairs) => put_list(out, PAIRS, pairs),
+            Self::Named(pairs) => put_list(out, NAMED, pairs),
+            Self::Failed(text) => put_text(out, FAILED, text),
+            Self::Error(text) => put_text(out, ERROR, text),
+            Self::Status(text) => put_text(out, STATUS, text),
+            Self::Publishing(answer, messages) => {
+                (PUBLISHING, answer).put(out);
+                out.list32(messages.iter());
+            }
+        }
+    }
+}
+
+impl Decode for Output {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        Self::get_within(input, DEPTH_MAX)
+    }
+}
+
+fn put_list(out: &mut impl Sink, tag: u8, list: &[impl Encode]) {
+    tag.put(out);
+    out.list32(list.iter());
+}
+
+fn put_text(out: &mut impl Sink, tag: u8, text: &str) {
+    tag.put(out);
+    out.bytes32(text.as_bytes());
+}
+
+fn get_text(input: &mut impl Source) -> Result<String, DecodeError> {
+    Ok(String::from_utf8_lossy(&input.read::<Bytes>()?).into_owned())
+}

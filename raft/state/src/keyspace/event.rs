@@ -1,0 +1,71 @@
+//! What an entry did to each key, for watchers.
+//!
+//! # Invariants
+//!
+//! 1. Events follow from the entry and the state alone, so all replicas number them alike. Positions of watches
+//!    rely on that: a release must not change the number or order of the events of an existing operation.
+//! 2. Every key that appears, changes or disappears has an event, unless the changes are marked as incomplete. A lease
+//!    is not a key, and has none.
+
+use std::borrow::Cow;
+
+use steadfast_codec::types::{Key, Revision};
+
+use super::Changes;
+use crate::keyspace::stored::Stored;
+
+/// Prefix of a key's notification channel, whose messages are event names.
+pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
+/// Prefix of an event's notification channel, whose messages are keys.
+pub const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
+
+/// The operation of events that the expiry of hash fields causes.
+pub const FIELD_EXPIRY: &str = "HEXPIRED";
+
+/// One change of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// The key.
+    pub key: Key,
+    /// What happened to it.
+    pub effect: Effect,
+    /// The operation that caused it, in capitals. Empty for the expiry or eviction of a key.
+    pub operation: Cow<'static, str>,
+    /// The shard's revision after the change. The expiry of a key does not increment it.
+    pub revision: Revision,
+}
+
+/// What happened to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Its content or its deadline was written.
+    Put {
+        /// Whether it did not exist before.
+        created: bool,
+        /// Whether it has a deadline that it did not have before.
+        new_deadline: bool,
+    },
+    /// It was deleted.
+    Deleted,
+    /// It was deleted because its last item was removed.
+    Emptied,
+    /// Its deadline passed.
+    Expired,
+    /// It was removed to make room.
+    Evicted,
+}
+
+impl Effect {
+    /// A collection changed in place.
+    pub const UPDATED: Self = Self::Put { created: false, new_deadline: false };
+}
+
+impl Changes {
+    /// Records the expiry or eviction of `removed`, unless it is a lease.
+    pub(super) fn record_removal(&mut self, removed: &Stored, effect: Effect, revision: Revision) {
+        if !removed.is_lease() {
+            let key = removed.to_key();
+            self.events.push(Event { key, effect, operation: "".into(), revision });
+        }
+    }
+}

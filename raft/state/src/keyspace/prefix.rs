@@ -1,0 +1,53 @@
+//! Removing all keys with a prefix at once.
+
+use std::sync::Arc;
+
+use super::removals::Removals;
+use super::{Edit, Keyspace};
+use crate::entry::eviction::Scope;
+use crate::keyspace::stored::Stored;
+use crate::keyspace::tree::Tree;
+
+impl Keyspace {
+    /// Returns how many were stored. The cost is the height of the tree, and one pass over the deadlines if some of them
+    /// go and others stay.
+    fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
+        let before = self.stored.root.usage();
+        self.stored.remove_range(prefix, prefix_end(prefix).as_deref());
+        let removed = before - self.stored.root.usage();
+        let expiring = removed.within(Scope::Expiring);
+        self.bytes -= removed.bytes;
+        self.expiring_bytes -= expiring.bytes;
+        self.collections -= removed.collections;
+        let stays = |due: &Stored| !due.key().starts_with(prefix);
+        if expiring.keys == self.deadlines.len() {
+            self.deadlines = Tree::default();
+        } else if 0 < expiring.keys {
+            self.deadlines.retain(&stays);
+        }
+        if self.collections == 0 {
+            self.field_ends = Tree::default();
+        } else if 0 < removed.collections {
+            self.field_ends.retain(&stays);
+        }
+        self.set_namespaces(Arc::clone(&self.namespaces.settings));
+        removed.keys
+    }
+}
+
+impl Edit<'_> {
+    /// Removes all keys with `prefix` without visiting them, and so without events. Returns their number, which
+    /// includes leases and keys that have just expired.
+    pub fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
+        self.keyspace.removals = Removals::up_to(self.keyspace.applied);
+        (self.keyspace.applied, self.changed) = (self.revision(), true);
+        self.changes.is_incomplete = true;
+        self.keyspace.remove_prefix(prefix)
+    }
+}
+
+/// Returns the lowest key above all that begin with `prefix`, if there is one.
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
+}

@@ -1,0 +1,151 @@
+//! What is remembered of removed keys, so that `WATCH` notices a key that came and went.
+//!
+//! A table of fixed size keeps, by hash, the revision that each key had when it was removed. A bucket has the few highest
+//! revisions of its keys, and one bound for all others.
+//!
+//! # Invariant
+//!
+//! [`Removals::last_revision`] is never below the revision of any removed version of the key. It may be above, which
+//! aborts a transaction needlessly: that takes nine other keys of one bucket that are written and removed between its
+//! `WATCH` and its `EXEC`.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use steadfast_codec::types::Revision;
+use steadfast_codec::{Decode, DecodeError, Encode, Format, List, Sink, Source};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Pages are allocated on first use, and copied one by one while a view shares them.
+const PAGES: usize = 32;
+const PAGE_BUCKETS: usize = 32;
+const BUCKET_KEYS: usize = 8;
+
+type Page = [Bucket; PAGE_BUCKETS];
+
+/// The last revisions of removed keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Removals {
+    /// Any key may have had this revision.
+    floor: Revision,
+    pages: Arc<[Option<Arc<Page>>; PAGES]>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Bucket {
+    /// Fingerprints of keys with their revisions, highest first. Unused slots have revision 0.
+    keys: [(u32, Revision); BUCKET_KEYS],
+    /// The highest revision of all other keys.
+    others: Revision,
+}
+
+impl Removals {
+    /// Returns the table for when any key with a revision up to `floor` may have been removed.
+    pub fn up_to(floor: Revision) -> Self {
+        Self { floor, ..Self::default() }
+    }
+
+    /// Records that `key` was removed, and had this revision.
+    pub(super) fn record(&mut self, key: &[u8], revision: Revision) {
+        if revision <= self.floor {
+            return;
+        }
+        let (index, fingerprint) = locate(key);
+        let bucket = self.bucket_mut(index);
+        // It takes its own slot, or else that of the lowest revision.
+        let own = bucket.keys.iter().position(|(known, _)| *known == fingerprint);
+        let slot = &mut bucket.keys[own.unwrap_or(BUCKET_KEYS - 1)];
+        if own.is_none() {
+            bucket.others = bucket.others.max(slot.1.min(revision));
+        }
+        if slot.1 < revision {
+            *slot = (fingerprint, revision);
+            bucket.keys.sort_by_key(|(_, revision)| Reverse(*revision));
+        }
+    }
+
+    /// Returns the highest revision that a removed version of `key` may have had.
+    pub(super) fn last_revision(&self, key: &[u8]) -> Revision {
+        let (index, fingerprint) = locate(key);
+        let Some(page) = &self.pages[index / PAGE_BUCKETS] else { return self.floor };
+        let Bucket { keys, others } = page[index % PAGE_BUCKETS];
+        let own = keys.iter().find(|(known, _)| *known == fingerprint);
+        self.floor.max(others).max(own.map(|(_, revision)| *revision).unwrap_or_default())
+    }
+
+    fn bucket_mut(&mut self, index: usize) -> &mut Bucket {
+        let page = &mut Arc::make_mut(&mut self.pages)[index / PAGE_BUCKETS];
+        let page = page.get_or_insert_with(|| Arc::new([Bucket::default(); PAGE_BUCKETS]));
+        &mut Arc::make_mut(page)[index % PAGE_BUCKETS]
+    }
+}
+
+/// Returns the index of a key's bucket, and its fingerprint.
+fn locate(key: &[u8]) -> (usize, u32) {
+    let [a, b, _, _, fingerprint @ ..] = xxh3_64(key).to_le_bytes();
+    (
+        usize::from(u16::from_le_bytes([a, b])) % (PAGES * PAGE_BUCKETS),
+        u32::from_le_bytes(fingerprint),
+    )
+}
+
+impl Encode for Bucket {
+    fn put(&self, out: &mut impl Sink) {
+        let used = self.keys.iter().filter(|(_, revision)| *revision != Revision(0));
+        (self.others, used.copied().collect::<Vec<_>>()).put(out);
+    }
+}
+
+impl Decode for Bucket {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let mut bucket = Self { others: input.read()?, ..Self::default() };
+        let used: Vec<_> = List::U16(BUCKET_KEYS, "number of removed keys").get(input)?;
+        bucket.keys[..used.len()].copy_from_slice(&used);
+        Ok(bucket)
+    }
+}
+
+/// `floor u64 | used buckets u16 | (index u16 | others u64 | keys u16 | (fingerprint u32 | revision u64) ...) ...`
+impl Encode for Removals {
+    fn put(&self, out: &mut impl Sink) {
+        let pages = self.pages.iter().zip((0_u16..).step_by(PAGE_BUCKETS));
+        let buckets =
+            pages.flat_map(|(page, first)| (first..).zip(page.iter().flat_map(|it| **it)));
+        let used: Vec<_> = buckets.filter(|(_, bucket)| *bucket != Bucket::default()).collect();
+        (self.floor, used).put(out);
+    }
+}
+
+impl Decode for Removals {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let (floor, used): (Revision, Vec<(u16, Bucket)>) = input.read()?;
+        let mut removals = Self::up_to(floor);
+        for (index, bucket) in used {
+            if PAGES * PAGE_BUCKETS <= usize::from(index) {
+                return Err(DecodeError::OutOfBounds { what: "bucket of removed keys" });
+            }
+            *removals.bucket_mut(index.into()) = bucket;
+        }
+        Ok(removals)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_removal_is_forgotten_and_few_are_invented() {
+        let mut removals = Removals::default();
+        let key = |number: u64| number.to_be_bytes();
+        // Not in the order of their revisions, as when keys expire.
+        let revision = |number: u64| Revision(1 + number * 7_919 % 20_000);
+        (0..20_000).for_each(|number| removals.record(&key(number), revision(number)));
+        assert!((0..20_000).all(|it| revision(it) <= removals.last_revision(&key(it))));
+        // Two thousand keys came and went since this revision.
+        let is_invented = |it: &u64| Revision(18_000) < removals.last_revision(&key(*it));
+        let invented = (20_000..30_000).filter(is_invented).count();
+        assert!(invented < 40, "{invented} of 10,000");
+        assert_eq!(Removals::from_bytes(removals.to_bytes()), Ok(removals));
+    }
+}

@@ -1,0 +1,671 @@
+//! A sequence of byte strings: the structure underlying collections.
+//!
+//! ```text
+//!   branch     | 90 entries | 77, from "k" | 81, from "t" |      counts, and where each child begins
+//!                 /               |               \
+//!   leaves    | a c f ... |  | k m p ... |  | t z ... |          each one piece of memory, two KiB or one entry
+//! ```
+//!
+//! An entry is found by index, since each child stores its count, or, in a sorted sequence, by prefix. So a list's
+//! thousandth item, a member's rank and a random member cost the same as any lookup.
+//!
+//! It is a persistent B+tree like that of keys ([`super::tree`]), but separate, because its entries are small and
+//! belong to one key. A ten-byte item takes 14 bytes here, against some 50 as its own allocation, and adjacent items
+//! are read together. Leaves are immutable: a change copies two KiB into a new leaf, and a clone (a snapshot in
+//! progress, a reply) may keep the old one.
+//!
+//! # Invariants
+//!
+//! 1. All leaves are equally deep. None but the root is empty; a root that is a branch has two children at
+//!    least.
+//! 2. A leaf has at most [`LEAF_BYTES`], or one entry. A branch has at most [`WIDTH`] children.
+//! 3. `len` of a child counts its entries, and `bytes` their bytes.
+//! 4. Where entries ascend, `from` of a child is at or below all in it and above those of the children before
+//!    it. The first child takes whatever lies below the second, so its `from` means nothing.
+//! 5. A node that shrinks to a quarter of that is merged with a neighbour whenever the two fit into a half.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::{fmt, slice};
+
+use bytes::Bytes;
+
+/// Bytes of a leaf past which it is split.
+pub(crate) const LEAF_BYTES: usize = 2 << 10;
+/// Most children of a branch.
+pub(crate) const WIDTH: usize = 64;
+/// Bytes of an entry's offset.
+const START_BYTES: usize = 4;
+/// Longest piece of a leaf that is copied for a reply. A longer one is shared: it pins the leaf.
+const COPIED_BYTES_MAX: usize = 1 << 10;
+
+/// Entries read at once when iterating backwards.
+const STRETCH: usize = 128;
+
+/// Byte strings in insertion order or sorted order.
+#[derive(Clone, Default)]
+pub struct Sequence {
+    pub(crate) root: Node,
+    len: usize,
+    bytes: u64,
+    changed: bool,
+}
+
+/// How to locate an entry.
+#[derive(Clone, Copy, Debug)]
+enum Position<'a> {
+    /// By index. One past the last means the end.
+    To(usize),
+    /// By prefix, in a sorted sequence.
+    Of(&'a [u8]),
+}
+
+#[derive(Clone)]
+pub(crate) enum Node {
+    Leaf(Leaf),
+    Branch(Arc<Vec<Child>>),
+}
+
+#[derive(Clone)]
+pub(crate) struct Child {
+    pub(crate) from: Arc<[u8]>,
+    pub(crate) len: usize,
+    pub(crate) bytes: u64,
+    pub(crate) node: Node,
+}
+
+/// Entries in one allocation: their offsets, then their bytes. An empty leaf has no bytes.
+#[derive(Clone, Default)]
+pub(crate) struct Leaf(Arc<[u8]>);
+
+/// An entry, or a part of one, borrowed in place.
+#[derive(Clone, Copy)]
+pub struct Item<'a> {
+    leaf: &'a Arc<[u8]>,
+    start: usize,
+    end: usize,
+}
+
+impl Sequence {
+    /// Returns how many there are.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the bytes of all together.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether it has changed since this was last asked.
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Marks it as changed, because associated data has changed.
+    pub fn touch(&mut self) {
+        self.changed = true;
+    }
+
+    /// Returns the entry at this index, from 0.
+    pub fn get(&self, at: usize) -> Option<Item<'_>> {
+        self.range(at..self.len).next()
+    }
+
+    /// Returns how many entries lie below `place`, and the one that begins with it. For entries that ascend.
+    pub fn find(&self, place: &[u8]) -> (usize, Option<Item<'_>>) {
+        let (mut node, mut before) = (&self.root, 0);
+        loop {
+            match node {
+                Node::Branch(children) => {
+                    let (at, _) = child_at(children, Position::Of(place));
+                    before += children[..at].iter().map(|child| child.len).sum::<usize>();
+                    node = &children[at].node;
+                }
+                Node::Leaf(leaf) => {
+                    let at = leaf.place(Position::Of(place));
+                    let there = (at < leaf.len()).then(|| leaf.item(at));
+                    return (before + at, there.filter(|item| item.bytes().starts_with(place)));
+                }
+            }
+        }
+    }
+
+    /// Returns those in `range`, in order.
+    pub fn range(&self, range: Range<usize>) -> Iter<'_> {
+        let end = range.end.min(self.len);
+        let (mut path, mut node, mut at) = (Vec::new(), &self.root, range.start);
+        let left = end.saturating_sub(at);
+        if left == 0 {
+            return Iter { path, leaf: None, at: 0, left };
+        }
+        loop {
+            match node {
+                Node::Branch(children) => {
+                    let (child, Position::To(rest)) = child_at(children, Position::To(at)) else {
+                        unreachable!("a number leads to a number")
+                    };
+                    path.push(children[child + 1..].iter());
+                    (node, at) = (&children[child].node, rest);
+                }
+                Node::Leaf(leaf) => return Iter { path, leaf: Some(leaf), at, left },
+            }
+        }
+    }
+
+    /// Returns all, in order.
+    pub fn iter(&self) -> Iter<'_> {
+        self.range(0..self.len)
+    }
+
+    /// Returns all with their indexes, the last first.
+    pub fn backwards(&self) -> impl Iterator<Item = (usize, Item<'_>)> {
+        // A stretch at a time: leaves are read forwards.
+        let stretches = (0..self.len.div_ceil(STRETCH)).rev();
+        stretches.flat_map(|number| {
+            let start = number * STRETCH;
+            let items: Vec<_> = (start..).zip(self.range(start..start + STRETCH)).collect();
+            items.into_iter().rev()
+        })
+    }
+
+    /// Inserts an entry before this index, or at the end.
+    pub fn insert(&mut self, at: usize, entry: &[u8]) {
+        self.put(Position::To(at), None, entry);
+    }
+
+    /// Appends an entry.
+    pub fn push(&mut self, entry: &[u8]) {
+        self.insert(self.len, entry);
+    }
+
+    /// Replaces an entry.
+    pub fn replace(&mut self, at: usize, entry: &[u8]) {
+        let before = self.get(at).map(Item::len);
+        self.put(Position::To(at), before, entry);
+    }
+
+    /// Inserts a new entry into a sorted sequence.
+    pub fn add(&mut self, entry: &[u8]) {
+        self.put(Position::Of(entry), None, entry);
+    }
+
+    /// Inserts an entry into a sorted sequence, replacing the one with the same first `place` bytes, if any. Returns
+    /// whether there was none. No such prefix may be a prefix of another.
+    pub fn settle(&mut self, entry: &[u8], place: usize) -> bool {
+        let place = &entry[..place];
+        let before = self.find(place).1.map(Item::len);
+        self.put(Position::Of(place), before, entry);
+        before.is_none()
+    }
+
+    /// `before`: the length of the entry that it replaces.
+    fn put(&mut self, position: Position<'_>, before: Option<usize>, entry: &[u8]) {
+        let right = self.root.put(position, before, entry);
+        if !right.is_empty() {
+            let left = Child::of(Arc::default(), std::mem::take(&mut self.root));
+            self.root = Node::Branch(Arc::new(std::iter::once(left).chain(right).collect()));
+        }
+        self.len += usize::from(before.is_none());
+        self.bytes = self.bytes + entry.len() as u64 - before.unwrap_or(0) as u64;
+        self.changed = true;
+    }
+
+    /// Removes `range`. The cost is what remains of the leaves at its ends, whatever lies between.
+    pub fn remove(&mut self, range: Range<usize>) {
+        let range = range.start..range.end.min(self.len);
+        if range.is_empty() {
+            return;
+        }
+        self.changed = true;
+        if range.len() == self.len {
+            *self = Self { changed: true, ..Self::default() };
+            return;
+        }
+        self.len -= range.len();
+        self.bytes -= self.root.cut(range);
+        self.shorten();
+    }
+
+    /// Removes all entries for which `stays` is false, in one pass.
+    pub fn retain(&mut self, stays: impl Fn(Item<'_>) -> bool) {
+        self.root.retain(&stays);
+        let (len, bytes) = self.root.totals();
+        self.changed |= len != self.len;
+        (self.len, self.bytes) = (len, bytes);
+        self.shorten();
+    }
+
+    /// Restores invariant 1 at the root.
+    fn shorten(&mut self) {
+        while let Node::Branch(children) = &self.root
+            && children.len() < 2
+        {
+            self.root = children.first().map(|only| only.node.clone()).unwrap_or_default();
+        }
+    }
+}
+
+impl Node {
+    /// Returns the number of its entries, and their bytes.
+    pub(crate) fn totals(&self) -> (usize, u64) {
+        match self {
+            Self::Leaf(leaf) => (leaf.len(), (leaf.0.len() - START_BYTES * leaf.len()) as u64),
+            Self::Branch(children) => {
+                children.iter().fold((0, 0), |(len, bytes), it| (len + it.len, bytes + it.bytes))
+            }
+        }
+    }
+
+    /// Inserts an entry, or replaces one that was `before` bytes long. Returns the nodes split off to the right.
+    fn put(&mut self, position: Position<'_>, before: Option<usize>, entry: &[u8]) -> Vec<Child> {
+        let replaces = before.is_some();
+        let children = match self {
+            Self::Leaf(leaf) => {
+                let mut parts =
+                    leaf.with(leaf.place(position), replaces, entry).into_iter().flatten();
+                *leaf = parts.next().expect("there is an entry at least");
+                let mut last = leaf.clone();
+                return parts.map(|part| Child::after(&mut last, part, position)).collect();
+            }
+            Self::Branch(children) => Arc::make_mut(children),
+        };
+        let (at, position) = child_at(children, position);
+        let child = &mut children[at];
+        let right = child.node.put(position, before, entry);
+        if right.is_empty() {
+            child.len += usize::from(!replaces);
+            child.bytes = child.bytes + entry.len() as u64 - before.unwrap_or(0) as u64;
+            return right;
+        }
+        (child.len, child.bytes) = child.node.totals();
+        // Where entries come in order the lower part stays full.
+        let middle = if at + 1 == children.len() { WIDTH } else { WIDTH / 2 };
+        children.splice(at + 1..at + 1, right);
+        if children.len() <= WIDTH {
+            return Vec::new();
+        }
+        let upper = children.split_off(middle);
+        vec![Child::of(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))]
+    }
+
+    /// Takes out some entries of several, and returns their bytes.
+    fn cut(&mut self, range: Range<usize>) -> u64 {
+        let children = match self {
+            Self::Leaf(leaf) => {
+                let (before, after) = (0..range.start, range.end..leaf.len());
+                let bytes = leaf.span(range).len() as u64;
+                *leaf = Leaf::pack(&[Piece::Some(leaf, before), Piece::Some(leaf, after)]);
+                return bytes;
+            }
+            Self::Branch(children) => Arc::make_mut(children),
+        };
+        let (first, Position::To(mut from)) = child_at(children, Position::To(range.start)) else {
+            unreachable!("a number leads to a number")
+        };
+        let (mut at, mut left, mut bytes) = (first, range.len(), 0);
+        while 0 < left {
+            let child = &mut children[at];
+            let gone = from..child.len.min(from + left);
+            left -= gone.len();
+            from = 0;
+            if gone.len() == child.len {
+                bytes += children.remove(at).bytes;
+            } else {
+                child.len -= gone.len();
+                let cut_bytes = child.node.cut(gone);
+                child.bytes -= cut_bytes;
+                bytes += cut_bytes;
+                at += 1;
+            }
+        }
+        // What was cut lies at two ends.
+        tidy(children, first + 1);
+        tidy(children, first);
+        bytes
+    }
+
+    fn retain(&mut self, stays: &impl Fn(Item<'_>) -> bool) {
+        match self {
+            Self::Leaf(leaf) => {
+                let kept = (0..leaf.len()).map(|at| leaf.item(at)).filter(|item| stays(*item));
+                let kept: Vec<_> = kept.map(|item| Piece::One(item.bytes())).collect();
+                if kept.len() < leaf.len() {
+                    *leaf = Leaf::pack(&kept);
+                }
+            }
+            Self::Branch(children) => {
+                let children = Arc::make_mut(children);
+                children.retain_mut(|child| {
+                    child.node.retain(stays);
+                    (child.len, child.bytes) = child.node.totals();
+                    0 < child.len
+                });
+                (0..children.len()).rev().for_each(|at| tidy(children, at));
+            }
+        }
+    }
+
+    /// Whether two neighbours should be merged.
+    fn fits(&self, right: &Self) -> bool {
+        match (self, right) {
+            (Self::Leaf(a), Self::Leaf(b)) => a.0.len() + b.0.len() <= LEAF_BYTES / 2,
+            (Self::Branch(a), Self::Branch(b)) => a.len() + b.len() <= WIDTH / 2,
+            (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
+                unreachable!("neighbours are equally deep")
+            }
+        }
+    }
+
+    fn is_small(&self) -> bool {
+        match self {
+            Self::Leaf(leaf) => leaf.0.len() <= LEAF_BYTES / 4,
+            Self::Branch(children) => children.len() <= WIDTH / 4,
+        }
+    }
+
+    /// Appends the entries of the right neighbour.
+    fn append(&mut self, right: Child) {
+        match (self, right.node) {
+            (Self::Leaf(a), Self::Leaf(b)) => {
+                *a = Leaf::pack(&[Piece::Some(a, 0..a.len()), Piece::Some(&b, 0..b.len())]);
+            }
+            (Self::Branch(a), Self::Branch(b)) => {
+                let mut more = Arc::unwrap_or_clone(b);
+                // It is no longer the first, so it must be known where it begins.
+                more[0].from = right.from;
+                Arc::make_mut(a).extend(more);
+            }
+            (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
+                unreachable!("neighbours are equally deep")
+            }
+        }
+    }
+}
+
+impl Child {
+    fn of(from: Arc<[u8]>, node: Node) -> Self {
+        let (len, bytes) = node.totals();
+        Self { from, len, bytes, node }
+    }
+
+    /// Returns the child that follows `last`, and has its leaf be the last.
+    fn after(last: &mut Leaf, leaf: Leaf, position: Position<'_>) -> Self {
+        let from = match position {
+            Position::To(_) => Arc::default(),
+            Position::Of(_) => {
+                // The shortest separator of the two, since it stays in memory.
+                let (below, first) = (last.item(last.len() - 1).bytes(), leaf.item(0).bytes());
+                let alike = below.iter().zip(first).take_while(|(a, b)| a == b).count();
+                first[..first.len().min(alike + 1)].into()
+            }
+        };
+        *last = leaf.clone();
+        Self::of(from, Node::Leaf(leaf))
+    }
+}
+
+/// Returns the child that holds the target, and the target within it. The first child's `from` is ignored.
+fn child_at<'a>(children: &[Child], position: Position<'a>) -> (usize, Position<'a>) {
+    match position {
+        Position::Of(place) => {
+            (children[1..].partition_point(|child| !is_below(place, &child.from)), position)
+        }
+        Position::To(mut at) => {
+            let last = children.len() - 1;
+            for (number, child) in children[..last].iter().enumerate() {
+                if at < child.len {
+                    return (number, Position::To(at));
+                }
+                at -= child.len;
+            }
+            (last, Position::To(at))
+        }
+    }
+}
+
+/// Returns `a < b`. Entries mostly begin with a hash or a score, so the first bytes decide without a call of `memcmp`.
+fn is_below(a: &[u8], b: &[u8]) -> bool {
+    let differing = a.iter().zip(b).take(8).find(|(a, b)| a != b);
+    differing.map_or_else(|| a < b, |(a, b)| a < b)
+}
+
+/// Joins a child that has become small with a neighbour.
+fn tidy(children: &mut Vec<Child>, at: usize) {
+    if children.get(at).is_none_or(|child| !child.node.is_small()) {
+        return;
+    }
+    let fits = |left: &usize| match &children[*left..] {
+        [left, right, ..] => left.node.fits(&right.node),
+        _ => false,
+    };
+    if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(fits) {
+        let right = children.remove(left + 1);
+        children[left].len += right.len;
+        children[left].bytes += right.bytes;
+        children[left].node.append(right);
+    }
+}
+
+/// What a leaf is packed from.
+enum Piece<'a> {
+    /// An entry.
+    One(&'a [u8]),
+    /// Some of the entries of another leaf.
+    Some(&'a Leaf, Range<usize>),
+}
+
+impl Leaf {
+    pub(crate) fn len(&self) -> usize {
+        if self.0.is_empty() { 0 } else { self.start(0) / START_BYTES }
+    }
+
+    /// Returns the bytes that it takes.
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    fn start(&self, at: usize) -> usize {
+        let bytes = self.0[START_BYTES * at..].first_chunk();
+        u32::from_le_bytes(*bytes.expect("the leaf has this entry")) as usize
+    }
+
+    /// Returns where some of its entries lie.
+    fn span(&self, entries: Range<usize>) -> Range<usize> {
+        let start = |at| if at == self.len() { self.0.len() } else { self.start(at) };
+        start(entries.start)..start(entries.end)
+    }
+
+    fn item(&self, at: usize) -> Item<'_> {
+        let Range { start, end } = self.span(at..at + 1);
+        Item { leaf: &self.0, start, end }
+    }
+
+    /// Returns the index of the target entry, or of the first after it.
+    fn place(&self, position: Position<'_>) -> usize {
+        let place = match position {
+            Position::To(at) => return at,
+            Position::Of(place) => place,
+        };
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = (low + high) / 2;
+            if is_below(self.item(middle).bytes(), place) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    }
+
+    /// Returns its entries with one inserted or replaced: as one leaf, or as several if they are too large.
+    fn with(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
+        let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + START_BYTES + entry.len());
+        if is_full && !replaces && 0 < count && (at == 0 || at == count) {
+            // With ascending or descending inserts, the existing leaf stays full.
+            let (this, new) = (Some(self.clone()), Some(Self::pack(&[Piece::One(entry)])));
+            return if at == 0 { [new, this, None] } else { [this, new, None] };
+        }
+        let (before, after) = (0..at, at + usize::from(replaces)..count);
+        let all = [Piece::Some(self, before), Piece::One(entry), Piece::Some(self, after)];
+        let all = Self::pack(&all);
+        let count = all.len();
+        if all.0.len() <= LEAF_BYTES || count == 1 {
+            return [Some(all), None, None];
+        }
+        let (first, second) = if LEAF_BYTES / 2 < entry.len() {
+            (at, at + 1)
+        } else {
+            let is_lower = |at: &usize| all.start(*at) < all.0.len() / 2;
+            ((1..count - 1).take_while(is_lower).count() + 1, count)
+        };
+        let part = |range: Range<usize>| {
+            (!range.is_empty()).then(|| Self::pack(&[Piece::Some(&all, range)]))
+        };
+        [part(0..first), part(first..second), part(second..count)]
+    }
+
+    fn pack(pieces: &[Piece<'_>]) -> Self {
+        let (mut count, mut bytes) = (0, 0);
+        for piece in pieces {
+            let (entries, len) = match piece {
+                Piece::One(entry) => (1, entry.len()),
+                Piece::Some(leaf, range) => (range.len(), leaf.span(range.clone()).len()),
+            };
+            (count, bytes) = (count + entries, bytes + len);
+        }
+        let mut end = START_BYTES * count;
+        let mut packed: Arc<[u8]> = std::iter::repeat_n(0, end + bytes).collect();
+        let all = Arc::get_mut(&mut packed).expect("nobody else has it yet");
+        let mut number = 0;
+        let mut begin = |all: &mut [u8], start: usize| {
+            let start = u32::try_from(start).expect("an entry is bounded").to_le_bytes();
+            all[START_BYTES * number..][..START_BYTES].copy_from_slice(&start);
+            number += 1;
+        };
+        for piece in pieces {
+            let source = match piece {
+                Piece::One(entry) => {
+                    begin(all, end);
+                    entry
+                }
+                Piece::Some(leaf, range) => {
+                    let span = leaf.span(range.clone());
+                    range.clone().for_each(|at| begin(all, end + leaf.start(at) - span.start));
+                    &leaf.0[span]
+                }
+            };
+            all[end..end + source.len()].copy_from_slice(source);
+            end += source.len();
+        }
+        Self(packed)
+    }
+}
+
+impl<'a> Item<'a> {
+    /// Returns its bytes.
+    pub fn bytes(self) -> &'a [u8] {
+        &self.leaf[self.start..self.end]
+    }
+
+    /// Returns their number.
+    pub fn len(self) -> usize {
+        self.end - self.start
+    }
+
+    /// Whether it has none.
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns a part of it.
+    pub fn part(self, part: Range<usize>) -> Self {
+        let (start, end) = (self.start + part.start, self.start + part.end);
+        assert!(start <= end && end <= self.end, "a part lies within");
+        Self { start, end, ..self }
+    }
+
+    /// Returns its bytes for a reply.
+    pub fn to_bytes(self) -> Bytes {
+        if self.len() <= COPIED_BYTES_MAX {
+            return Bytes::copy_from_slice(self.bytes());
+        }
+        Bytes::from_owner(Arc::clone(self.leaf)).slice(self.start..self.end)
+    }
+}
+
+/// Walks a sequence in order.
+pub struct Iter<'a> {
+    /// What is left of the branches above the leaf.
+    path: Vec<slice::Iter<'a, Child>>,
+    leaf: Option<&'a Leaf>,
+    /// The next entry of the leaf.
+    at: usize,
+    /// How many are still to come.
+    left: usize,
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Item<'a>;
+
+    fn next(&mut self) -> Option<Item<'a>> {
+        self.left = self.left.checked_sub(1)?;
+        loop {
+            if let Some(leaf) = self.leaf.filter(|leaf| self.at < leaf.len()) {
+                self.at += 1;
+                return Some(leaf.item(self.at - 1));
+            }
+            (self.leaf, self.at) = (None, 0);
+            match self.path.last_mut()?.next().map(|child| &child.node) {
+                Some(Node::Leaf(leaf)) => self.leaf = Some(leaf),
+                Some(Node::Branch(children)) => self.path.push(children.iter()),
+                None => drop(self.path.pop()),
+            }
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self::Leaf(Leaf::default())
+    }
+}
+
+impl PartialEq for Sequence {
+    fn eq(&self, other: &Self) -> bool {
+        self.len == other.len && self.iter().map(Item::bytes).eq(other.iter().map(Item::bytes))
+    }
+}
+
+impl Eq for Sequence {}
+
+impl fmt::Debug for Sequence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
+    }
+}
+
+impl fmt::Debug for Item<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.bytes().escape_ascii())
+    }
+}
+
+impl fmt::Debug for Iter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Iter").field("left", &self.left).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,146 @@
+//! Maps and sorted sets against those of the standard library.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::commands::zset::SortedSet;
+use crate::keyspace::map::{FEW, Map, Pair};
+use crate::keyspace::sequence::Item;
+
+fn random() -> StdRng {
+    let seed = crate::seed();
+    println!("seed {seed}");
+    StdRng::seed_from_u64(seed)
+}
+
+fn name(random: &mut StdRng) -> Vec<u8> {
+    let number: u32 = random.random_range(0..5_000);
+    // Some take a length of four bytes.
+    let len = if number.is_multiple_of(97) { 300 } else { 6 };
+    format!("{number:0len$}").into_bytes()
+}
+
+fn pairs<'a>(map: impl Iterator<Item = Pair<'a>>) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    map.map(|pair| (pair.name.bytes().to_vec(), pair.value.bytes().to_vec())).collect()
+}
+
+#[test]
+fn a_map_is_a_map() {
+    let mut random = random();
+    let (mut map, mut expected) = (Map::default(), BTreeMap::new());
+    for round in 0..6 {
+        for _ in 0..4_000 {
+            let name = name(&mut random);
+            assert_eq!(
+                map.get(&name).map(Item::bytes),
+                expected.get(&name).map(|it: &Vec<u8>| &it[..])
+            );
+            if round % 3 == 2 || random.random_ratio(1, 5) {
+                assert_eq!(map.remove(&name), expected.remove(&name).is_some());
+            } else {
+                let value = vec![b'v'; random.random_range(0..60)];
+                assert_eq!(map.set(&name, &value), expected.insert(name, value).is_none());
+            }
+        }
+        assert_eq!(map.len(), expected.len());
+        assert_eq!(pairs(map.iter()), expected);
+    }
+}
+
+/// Few come in the order of their names.
+#[test]
+fn few_names_are_in_order() {
+    let mut map = Map::default();
+    (0..FEW).rev().for_each(|number| {
+        map.set(format!("{number:04}").as_bytes(), b"");
+    });
+    assert!(map.iter().map(|pair| pair.name.bytes()).is_sorted());
+    assert_eq!(map.scan(0, 1, 1 << 20).0.len(), FEW, "and at once");
+}
+
+/// Log entries and client cursors depend on this order.
+#[test]
+fn names_keep_their_places_for_ever() {
+    let mut map = Map::default();
+    ["a", "b", "c", "d"].iter().for_each(|name| {
+        map.set(name.as_bytes(), b"");
+    });
+    let names: Vec<_> = (0..4).filter_map(|at| map.at(at)).map(|it| it.name.bytes()).collect();
+    assert_eq!(names.concat().escape_ascii().to_string(), "dbca");
+}
+
+/// An item that exists throughout is returned exactly once.
+#[test]
+fn a_scan_misses_nothing_and_repeats_nothing() {
+    let mut random = random();
+    let mut map = Map::default();
+    let stays: BTreeSet<Vec<u8>> = (0..3_000).map(|n| format!("stays {n}").into_bytes()).collect();
+    stays.iter().for_each(|name| {
+        map.set(name, b"");
+    });
+    let (mut seen, mut cursor) = (Vec::new(), 0);
+    loop {
+        let (page, next) = map.scan(cursor, 10, 1_000);
+        assert!(page.len() < 20);
+        seen.extend(page.iter().map(|pair| pair.name.bytes().to_vec()));
+        if next == 0 {
+            break;
+        }
+        assert!(cursor < next && next < 1 << 53);
+        cursor = next;
+        for _ in 0..20 {
+            let name = name(&mut random);
+            if random.random() {
+                map.set(&name, b"");
+            } else {
+                map.remove(&name);
+            }
+        }
+    }
+    seen.retain(|name| name.starts_with(b"stays"));
+    seen.sort();
+    assert!(seen.iter().eq(&stays));
+}
+
+#[test]
+fn a_sorted_set_is_in_order() {
+    let mut random = random();
+    let (mut set, mut expected) = (SortedSet::default(), BTreeMap::new());
+    for round in 0..6 {
+        for _ in 0..3_000 {
+            // Many have one score, and some begin alike.
+            let member = random.random_range(0..2_000_u32).to_string().into_bytes();
+            if round % 3 == 2 || random.random_ratio(1, 5) {
+                assert_eq!(set.remove(&member), expected.remove(&member).is_some());
+            } else {
+                let score = f64::from(random.random_range(-3..4)) / 2.0;
+                assert_eq!(set.set(&member, score), expected.insert(member, score));
+            }
+        }
+        let mut ranked: Vec<(f64, &Vec<u8>)> =
+            expected.iter().map(|(it, score)| (*score, it)).collect();
+        ranked.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(b.1)));
+        let found: Vec<_> =
+            set.range(0..set.len()).map(|it| (it.score, it.member.bytes())).collect();
+        assert!(
+            found
+                .iter()
+                .map(|(score, it)| (*score, *it))
+                .eq(ranked.iter().map(|(a, b)| (*a, &b[..])))
+        );
+        for (rank, (score, member)) in ranked.iter().enumerate().step_by(37) {
+            assert_eq!((set.rank(member), set.score(member)), (Some(rank), Some(*score)));
+            let below = ranked.iter().filter(|it| it.0 < *score).count();
+            let upto = ranked.iter().filter(|it| it.0 <= *score).count();
+            assert_eq!(
+                (set.ranks_below(*score, false), set.ranks_below(*score, true)),
+                (below, upto)
+            );
+        }
+    }
+    let half = set.len() / 2;
+    set.remove_ranks(half..set.len());
+    assert_eq!((set.len(), set.by_name().len()), (half, half));
+}

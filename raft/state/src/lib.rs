@@ -1,0 +1,24 @@
+//! The state machine of a shard: a pure function of its log.
+//!
+//! ```text
+//!   machine      apply(entry) -> replies, changed keys; the content of snapshots
+//!   commands     SET, HGET, ZADD, ...: one declaration each
+//!   permissions  what a user's rights allow
+//!   keyspace     keys, values, deadlines
+//!   entry        log entries and their bytes
+//! ```
+//!
+//! The crate depends on no runtime, clock or Raft library, so nothing in it can differ between replicas.
+
+pub mod commands;
+pub mod entry;
+pub mod keyspace;
+pub mod machine;
+pub mod permissions;
+
+/// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.
+#[cfg(test)]
+fn seed() -> u64 {
+    let seed = std::env::var("STEADFAST_TEST_SEED");
+    seed.map_or(1, |text| text.parse().expect("STEADFAST_TEST_SEED is a number"))
+}

@@ -1,0 +1,191 @@
+//! Effects replication: scripts run before their entry is logged, on a copy of the leader's state, which nothing
+//! else can change meanwhile.
+//!
+//! ```text
+//!   entry        SET a 1 | EVAL "..." 1 k | GETDEL b
+//!                   |           |
+//!   copy         applied     run, its writes noted
+//!                               |
+//!   into the log SET a 1 | INCR k, EXPIRE k 60 | GETDEL b        every replica applies this, as any entry
+//! ```
+//!
+//! The client gets the script's result once the entry is applied. It must be applied to exactly the state that was
+//! copied: [`steadfast_raft::replica::write::propose`] ensures that, and [`ScriptReply::check`] verifies it.
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{Revision, Slot};
+
+use super::State;
+use crate::commands::script::{Interpreter, KeyScope, SLOW, Stage};
+use crate::commands::{Failure, fit, limit};
+use crate::entry::call::{Batch, Call, Output, ScriptTime};
+use crate::entry::eviction::EVICTION_BYTES;
+use crate::entry::{Command, CommandResult, Entry, Reply, codec};
+use crate::keyspace::Changes;
+
+/// The result of running an entry's scripts.
+#[derive(Debug)]
+pub struct Effects {
+    /// The entry as it goes into the log.
+    pub entry: Entry,
+    /// For each command that had scripts, the reply to its client.
+    pub script_replies: Vec<Option<ScriptReply>>,
+    /// The trailing commands that did not fit in the entry. The first always fits.
+    pub rest: Vec<Command>,
+}
+
+/// The reply to a script's client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScriptReply {
+    result: CommandResult,
+    applied: Revision,
+}
+
+impl ScriptReply {
+    /// Returns the replies of the calls, if they ran.
+    pub fn outputs(&self) -> &[Output] {
+        if let CommandResult::Outputs(Some(outputs)) = &self.result { outputs } else { &[] }
+    }
+
+    /// Merges the script's result into the state's reply.
+    ///
+    /// # Panics
+    ///
+    /// If the entry was applied to another state than the scripts ran on.
+    pub fn check(self, reply: &Reply) -> Reply {
+        assert_eq!(reply.applied, self.applied, "a script ran on another state than its entry met");
+        Reply { result: self.result, ..*reply }
+    }
+}
+
+impl Command {
+    /// Whether it contains scripts, and so must not be logged as it is.
+    pub fn has_scripts(&self) -> bool {
+        matches!(self, Self::Run(batch) if batch.calls.iter().any(|call| call.script().is_some()))
+    }
+}
+
+impl State {
+    /// Runs the scripts of an entry on this copy of the state, and replaces them with their writes.
+    pub fn run_scripts(&mut self, entry: Entry, run: &mut Interpreter<'_>) -> Effects {
+        let Entry { stamp, expired_max, eviction, commands } = entry;
+        let mut changes = Changes::default();
+        self.keyspace.pass(stamp, expired_max, &mut changes);
+        let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
+        let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());
+        let mut bytes = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
+        let mut commands = commands.into_iter();
+        while let Some(command) = commands.next() {
+            let (mut instead, mut answer) = (None, None);
+            if let Command::Run(batch) = &command
+                && command.has_scripts()
+            {
+                scripts -= 1;
+                let (calls, result) = self.run_ahead(batch, run);
+                instead = Some(calls);
+                answer = Some(ScriptReply { result, applied: self.applied() });
+            } else if 0 < scripts {
+                // Later commands see its effects.
+                self.execute(&command, &mut changes);
+            }
+            bytes += codec::command_bytes(instead.as_ref().unwrap_or(&command));
+            if limits::ENTRY_BYTES_MAX < bytes && !done.is_empty() {
+                let rest = [command].into_iter().chain(commands).collect();
+                return Effects {
+                    entry: Entry { stamp, expired_max, eviction, commands: done },
+                    script_replies,
+                    rest,
+                };
+            }
+            done.push(instead.unwrap_or(command));
+            script_replies.push(answer);
+        }
+        Effects {
+            entry: Entry { stamp, expired_max, eviction, commands: done },
+            script_replies,
+            rest: Vec::new(),
+        }
+    }
+
+    /// Runs a batch that contains scripts. Returns an equivalent command without scripts.
+    fn run_ahead(&mut self, batch: &Batch, run: &mut Interpreter<'_>) -> (Command, CommandResult) {
+        let instead = |calls| {
+            let output_bytes_max =
+                u32::try_from(limits::SCRIPT_ANSWERS_BYTES_MAX).expect("some MiB");
+            let Batch { release, visits_max, seed, .. } = *batch;
+            Command::Run(Box::new(Batch {
+                release,
+                output_bytes_max,
+                visits_max,
+                seed,
+                calls,
+                ..Batch::default()
+            }))
+        };
+        self.keyspace.upgrade(batch.release);
+        if !self.owns_keys(batch.keys()) {
+            return (instead(Vec::new()), CommandResult::WrongShard { epoch: self.epoch });
+        }
+        if !batch.watched_keys_unchanged(&self.keyspace) {
+            return (instead(Vec::new()), CommandResult::Outputs(None));
+        }
+        let mut stage = Stage::new(std::mem::take(&mut self.keyspace), batch);
+        let mut outputs = Vec::with_capacity(batch.calls.len());
+        let whole = stage.attempt(|stage| {
+            let mut room = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
+            for at in 0..batch.calls.len() {
+                let output =
+                    stage.attempt(|stage| fit(self.run_call(batch, at, stage, run)?, room));
+                if stage.is_brief() && is_slow(&output) {
+                    return Err(SLOW.into());
+                }
+                if let Some(why) = limit::aborting(&output).filter(|_| batch.is_transaction) {
+                    return Err(why);
+                }
+                room = room.saturating_sub(output.bytes());
+                outputs.push(output);
+            }
+            Ok(Output::Done)
+        });
+        let outputs = if whole == Output::Done { outputs } else { vec![whole] };
+        let (keyspace, calls) = stage.end();
+        self.keyspace = keyspace;
+        (instead(calls), CommandResult::Outputs(Some(outputs)))
+    }
+
+    /// Runs the call at this position of `batch`.
+    fn run_call(
+        &self,
+        batch: &Batch,
+        at: usize,
+        stage: &mut Stage,
+        run: &mut Interpreter<'_>,
+    ) -> Result<Output, Failure> {
+        if let ScriptTime::Tried(failed) = &batch.script_time
+            && let Some((_, why)) = failed.iter().find(|(failed, _)| *failed == at)
+        {
+            return Err(Failure(why.clone().into()));
+        }
+        let call = &batch.calls[at];
+        let Some(script) = call.script() else { return Ok(stage.execute(call)) };
+        let reply = stage.run(&script, self.key_scope(call), run)?;
+        Ok(stage.publishing(reply))
+    }
+
+    /// Returns where the keys of a script must be.
+    fn key_scope(&self, call: &Call) -> KeyScope {
+        let all = [0, Slot::COUNT - 1].map(Slot::new);
+        match (&self.slots[..], call.keys().next()) {
+            ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => {
+                KeyScope::Everywhere
+            }
+            (_, Some(key)) => KeyScope::Slot(Slot::of_bytes(key)),
+            (_, None) => KeyScope::Nowhere,
+        }
+    }
+}
+
+/// Whether a reply says that a script needs more than a brief run.
+pub fn is_slow(output: &Output) -> bool {
+    matches!(output, Output::Failed(why) if why == SLOW)
+}

@@ -1,0 +1,110 @@
+//! The map's part of a content stream.
+//!
+//! ```text
+//!   version u64 | cluster u128 | nodes u16 | (node u32 | counter u32 | addresses) ... | records
+//!   since version 3 of the stream:
+//!   last node u32 | paused u8
+//!   | standings, one for each node   phase u8 | heir u32, 0: none | zone text
+//!   | changes u16                    shard u32 | change
+//!   | operations u16                 id u64 | node u32, 0: none | by text | begun u64 | changes u32
+//!                                    | 0, or 1 | ended u64 | 0, or 1 | why text | request
+//!   in version 4:
+//!   release major u16 | minor u16
+//!   in version 5:
+//!   policy of eviction u8
+//!   in version 6:
+//!   users | libraries | namespaces
+//!
+//!   addresses, records, change, request, users, libraries, namespaces: as in entries
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use steadfast_codec::{Decode, DecodeError, Encode, Format, NODE_OR_ZERO, Sink, Source, layout};
+
+use super::{Meta, NodePhase, NodeRecord, OperationRecord};
+use crate::entry::codec::{SHARD_RECORDS, sorted_nodes};
+
+const JOINING: u8 = 0;
+const ACTIVE: u8 = 1;
+const DRAINING: u8 = 2;
+const LEAVING: u8 = 3;
+
+impl Meta {
+    /// Appends the map, for a stream of this version.
+    pub(crate) fn put(&self, out: &mut BytesMut, content: u8) {
+        (self.version, self.cluster).put(out);
+        out.list16(self.nodes.iter().map(|(node, it)| (node, it.counter, &it.addresses)));
+        out.list16(self.shards.values());
+        (self.last_node, self.paused).put(out);
+        self.nodes.values().for_each(|it| (it.phase, &it.zone).put(out));
+        (&self.changes, &self.operations).put(out);
+        if 4 <= content {
+            self.release.put(out);
+        }
+        if 5 <= content {
+            self.eviction.put(out);
+        }
+        if 6 <= content {
+            (&self.users, &self.libraries, &self.namespaces).put(out);
+        }
+    }
+
+    /// Decodes what [`Meta::put`] appended in a stream of this version, which is at least 2.
+    pub(crate) fn get(input: &mut &[u8], content: u8) -> Result<Self, DecodeError> {
+        let (version, cluster) = input.read()?;
+        let nodes = sorted_nodes().get(input)?.into_iter().map(|(node, (counter, addresses))| {
+            (node, NodeRecord { addresses, zone: String::new(), counter, phase: NodePhase::Active })
+        });
+        let nodes: BTreeMap<_, _> = nodes.collect();
+        let shards = SHARD_RECORDS.get(input)?.into_iter().map(|it| (it.group.shard, it)).collect();
+        let last_node = nodes.keys().copied().max().unwrap_or_default();
+        let mut meta = Self { version, cluster, nodes, last_node, shards, ..Self::default() };
+        if 3 <= content {
+            (meta.last_node, meta.paused) = input.read()?;
+            for record in meta.nodes.values_mut() {
+                (record.phase, record.zone) = input.read()?;
+            }
+            (meta.changes, meta.operations) = input.read()?;
+        }
+        if 4 <= content {
+            meta.release = input.read()?;
+        }
+        if 5 <= content {
+            meta.eviction = input.read()?;
+        }
+        if 6 <= content {
+            (meta.users, meta.libraries, meta.namespaces) = input.read()?;
+        }
+        Ok(meta)
+    }
+}
+
+layout!(struct OperationRecord { node: NODE_OR_ZERO, by, begun, changes_made, ended, request });
+
+impl Encode for NodePhase {
+    fn put(&self, out: &mut impl Sink) {
+        let (tag, heir) = match *self {
+            Self::Joining => (JOINING, None),
+            Self::Active => (ACTIVE, None),
+            Self::Draining => (DRAINING, None),
+            Self::Leaving { heir } => (LEAVING, heir),
+        };
+        tag.put(out);
+        NODE_OR_ZERO.put(&heir, out);
+    }
+}
+
+impl Decode for NodePhase {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        let (tag, heir) = (input.read()?, NODE_OR_ZERO.get(input)?);
+        Ok(match tag {
+            JOINING => Self::Joining,
+            ACTIVE => Self::Active,
+            DRAINING => Self::Draining,
+            LEAVING => Self::Leaving { heir },
+            tag => return Err(DecodeError::UnknownTag { what: "phase of a node", tag }),
+        })
+    }
+}

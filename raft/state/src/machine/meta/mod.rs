@@ -1,0 +1,288 @@
+//! The cluster map: nodes, shards and replica placement (D8).
+//!
+//! ```text
+//!   Bootstrap --> shard 0   creating         Activate --> shard s   active
+//!                 shard 1.. creating         Announce --> node n    its addresses
+//!
+//!   Begin{add}   --> node joining -- Joined --> active <--drain, undrain--> draining
+//!   Begin{remove, replace}                         \---> leaving -- Forget --> gone, its id for ever
+//!
+//!   Place{shard, nodes} --> the shard has a change in progress - Changed --> new replicas, or the old
+//! ```
+//!
+//! The map is part of the state of shard 0, the *meta* shard; in other shards it holds only namespaces. All
+//! nodes follow it: it lists the replicas that a node must have and the preferred leaders. It is not
+//! authoritative for slot ownership, which each shard records itself, and the map may lag. Nor for voters:
+//! it gives the target, which each shard's leader carries out and reports.
+//!
+//! # Invariants
+//!
+//! 1. `version` counts the commands that changed anything, and nothing else. 0: the map is empty.
+//! 2. Commands are idempotent: a repeated one has no effect.
+//! 3. A replica's id is given out once: `counter` of its node has reached it and never decreases.
+//!    In the meta shard a node has the same replica from when it joins to when it is forgotten.
+//! 4. A node's id is given out once: `last_node` has reached it and never decreases.
+//! 5. A shard has at most one membership change in progress (invariant 9 of the design).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use steadfast_codec::types::{
+    ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, Release, ReplicaId, ShardId,
+};
+
+use crate::entry::access::Users;
+use crate::entry::eviction::Policy;
+use crate::entry::library::Libraries;
+use crate::entry::membership::{MembershipChange, Request};
+use crate::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use crate::entry::namespace::Namespaces;
+
+mod bytes;
+mod decide;
+
+/// The cluster's map.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Meta {
+    version: Epoch,
+    cluster: ClusterId,
+    nodes: BTreeMap<NodeId, NodeRecord>,
+    /// The highest id that a node was given.
+    last_node: NodeId,
+    shards: BTreeMap<ShardId, ShardRecord>,
+    changes: BTreeMap<ShardId, MembershipChange>,
+    paused: bool,
+    operations: BTreeMap<OperationId, OperationRecord>,
+    /// The minimum release that all nodes run.
+    release: Release,
+    /// The eviction policy.
+    eviction: Policy,
+    users: Arc<Users>,
+    libraries: Arc<Libraries>,
+    namespaces: Arc<Namespaces>,
+}
+
+/// A node in the map.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeRecord {
+    /// Its last known addresses.
+    pub addresses: Addresses,
+    /// The zone it is in. Empty: none.
+    pub zone: String,
+    /// The highest counter that a replica there was given.
+    pub counter: u32,
+    /// Its lifecycle phase.
+    pub phase: NodePhase,
+}
+
+/// A node's lifecycle phase.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NodePhase {
+    /// It was added, and has not been seen in the cluster yet.
+    Joining,
+    /// It has replicas, and gets its share of new ones.
+    #[default]
+    Active,
+    /// It leads nothing and gets no more replicas.
+    Draining,
+    /// Its replicas are moving away; then it is removed.
+    Leaving {
+        /// Its replacement, if any.
+        heir: Option<NodeId>,
+    },
+}
+
+/// An operator's request and its progress.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OperationRecord {
+    /// What was asked for.
+    pub request: Request,
+    /// The node concerned (for a new one, its new id). `None`: all nodes.
+    pub node: Option<NodeId>,
+    /// Who asked, and why.
+    pub by: String,
+    /// When it began.
+    pub begun: LogTime,
+    /// When it ended, and why it failed if it did.
+    pub ended: Option<(LogTime, Option<String>)>,
+    /// Membership changes made while it ran.
+    pub changes_made: u32,
+}
+
+impl Meta {
+    /// Returns the number of changes so far. 0: the cluster is not founded yet.
+    pub fn version(&self) -> Epoch {
+        self.version
+    }
+
+    /// Returns the cluster.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Returns the nodes.
+    pub fn nodes(&self) -> &BTreeMap<NodeId, NodeRecord> {
+        &self.nodes
+    }
+
+    /// Returns the minimum release that all nodes run, whose features may be used.
+    pub fn release(&self) -> Release {
+        self.release
+    }
+
+    /// Returns the eviction policy.
+    pub fn eviction(&self) -> Policy {
+        self.eviction
+    }
+
+    /// Returns users and roles.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    /// Returns the libraries of functions.
+    pub fn libraries(&self) -> &Arc<Libraries> {
+        &self.libraries
+    }
+
+    /// Returns the namespaces.
+    pub fn namespaces(&self) -> &Arc<Namespaces> {
+        &self.namespaces
+    }
+
+    /// Returns the highest id that a node was given.
+    pub fn last_node(&self) -> NodeId {
+        self.last_node
+    }
+
+    /// Whether a node was on the map and was removed.
+    pub fn has_left(&self, node: NodeId) -> bool {
+        node <= self.last_node && !self.nodes.contains_key(&node)
+    }
+
+    /// Returns the shards, the meta shard included.
+    pub fn shards(&self) -> &BTreeMap<ShardId, ShardRecord> {
+        &self.shards
+    }
+
+    /// Returns the membership changes in progress.
+    pub fn changes(&self) -> &BTreeMap<ShardId, MembershipChange> {
+        &self.changes
+    }
+
+    /// Whether new changes are paused.
+    pub fn is_paused(&self) -> bool {
+        self.paused
+    }
+
+    /// Returns recent operator requests.
+    pub fn operations(&self) -> &BTreeMap<OperationId, OperationRecord> {
+        &self.operations
+    }
+
+    /// Returns the replicas of `shard` in the map: current ones (staying or leaving), then incoming ones.
+    /// In the meta shard every node that has joined has one.
+    pub fn replicas(&self, shard: ShardId) -> Vec<ReplicaId> {
+        let old = self.shards.get(&shard).map(|record| &record.replicas[..]).unwrap_or_default();
+        let new = self.changes.get(&shard).map(|change| &change.replicas[..]).unwrap_or_default();
+        let mut replicas = old.to_vec();
+        replicas.extend(new.iter().filter(|replica| !old.contains(replica)));
+        if shard == ShardId::META {
+            let joined = self.nodes.iter().filter(|(_, node)| node.phase != NodePhase::Joining);
+            let all = joined.map(|(node, _)| ReplicaId::in_meta(*node));
+            replicas.extend(all.filter(|it| !old.contains(it) && !new.contains(it)));
+        }
+        replicas
+    }
+
+    /// Returns the map after `command`, for planning.
+    pub fn after(&self, command: &MetaCommand) -> Option<Self> {
+        self.is_changed_by(command).then(|| {
+            let mut after = self.clone();
+            after.change(command, LogTime::default());
+            after
+        })
+    }
+
+    /// Whether `command` would change anything.
+    pub(super) fn is_changed_by(&self, command: &MetaCommand) -> bool {
+        match command {
+            MetaCommand::Bootstrap(_) => self.version == Epoch(0),
+            MetaCommand::Activate { group, epoch } => self.is_creating(*group, *epoch),
+            MetaCommand::Announce { node, addresses } => {
+                self.nodes.get(node).is_some_and(|record| record.addresses != *addresses)
+            }
+            MetaCommand::Zone { node, zone } => {
+                self.nodes.get(node).is_some_and(|record| record.zone != *zone)
+            }
+            MetaCommand::Joined { node } => {
+                self.nodes.get(node).is_some_and(|record| record.phase == NodePhase::Joining)
+            }
+            MetaCommand::Changed { shard, number, made: _ } => {
+                self.changes.get(shard).is_some_and(|change| change.number == *number)
+            }
+            MetaCommand::Release(release) => self.release < *release,
+            MetaCommand::Evict(policy) => self.eviction != *policy,
+            MetaCommand::Users(users) => users.version == self.users.version + 1,
+            MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
+            MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
+            MetaCommand::Decide { at, decision } => *at == self.version && self.allows(decision),
+        }
+    }
+
+    fn is_creating(&self, group: GroupId, epoch: Epoch) -> bool {
+        self.shards.get(&group.shard).is_some_and(|record| {
+            record.group == group && record.epoch == epoch && record.phase == Phase::Creating
+        })
+    }
+
+    /// Applies a change that [`Meta::is_changed_by`] accepted, at the shard's time `now`.
+    pub(super) fn change(&mut self, command: &MetaCommand, now: LogTime) {
+        self.version.0 += 1;
+        match command {
+            MetaCommand::Bootstrap(first) => self.bootstrap(first),
+            MetaCommand::Activate { group, .. } => {
+                if let Some(record) = self.shards.get_mut(&group.shard) {
+                    record.phase = Phase::Active;
+                }
+            }
+            MetaCommand::Announce { node, addresses } => {
+                if let Some(record) = self.nodes.get_mut(node) {
+                    record.addresses = addresses.clone();
+                }
+            }
+            MetaCommand::Zone { node, zone } => {
+                if let Some(record) = self.nodes.get_mut(node) {
+                    record.zone.clone_from(zone);
+                }
+            }
+            MetaCommand::Joined { node } => self.set_phase(*node, NodePhase::Active),
+            MetaCommand::Changed { shard, made, .. } => self.end_change(*shard, *made),
+            MetaCommand::Release(release) => self.release = *release,
+            MetaCommand::Evict(policy) => self.eviction = *policy,
+            MetaCommand::Users(users) => self.users = Arc::clone(users),
+            MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
+            MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
+            MetaCommand::Decide { decision, .. } => self.execute(decision, now),
+        }
+    }
+
+    fn bootstrap(&mut self, first: &Bootstrap) {
+        self.cluster = first.cluster;
+        let record = |addresses: &Addresses| NodeRecord {
+            addresses: addresses.clone(),
+            zone: String::new(),
+            counter: 1,
+            phase: NodePhase::Active,
+        };
+        self.nodes = first.nodes.iter().map(|(node, it)| (*node, record(it))).collect();
+        self.last_node = self.nodes.keys().copied().max().unwrap_or_default();
+        self.shards = first.shards.iter().map(|it| (it.group.shard, it.clone())).collect();
+    }
+
+    fn set_phase(&mut self, node: NodeId, phase: NodePhase) {
+        if let Some(record) = self.nodes.get_mut(&node) {
+            record.phase = phase;
+        }
+    }
+}

@@ -1,0 +1,395 @@
+//! A shard's state machine.
+//!
+//! ```text
+//!   entry --> apply --> replies, changed keys        get <-- key
+//!               |                                     |
+//!               v                                     v
+//!   +---------------------------------------------------------+
+//!   | keyspace   keys, values, deadlines, time, count         |     clone: a view in O(1)
+//!   | slots  epoch                                            |     content: the same as a stream
+//!   | meta       the cluster's map, in shard 0                |     of bytes
+//!   +---------------------------------------------------------+
+//! ```
+//!
+//! [`State::apply`] is the only way to change it. It depends only on its arguments, changes only the state and iterates
+//! over nothing unordered, so replicas that apply the same entries in the same order are equal (invariant 3 of the
+//! design). Every input to a result is in the entry or in the state (D4). What commands do to keys is in
+//! [`crate::commands`].
+//!
+//! # Invariants
+//!
+//! 1. `now` is the greatest stamp of any applied entry; it never decreases.
+//! 2. Keys of slots that the shard does not own are neither read nor changed.
+//! 3. The shard's rules are those of the latest release that an applied batch has named, and of 0.2 until then.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use steadfast_codec::limits;
+use steadfast_codec::types::{Epoch, Key, LogTime, Revision, Slot};
+
+use self::meta::Meta;
+use crate::commands::context::CallContext;
+use crate::commands::string::{increment, put};
+use crate::commands::{self, Looked, key, transaction};
+use crate::entry::call::Call;
+use crate::entry::eviction::Policy;
+use crate::entry::meta::MetaCommand;
+use crate::entry::{Command, CommandResult, Entry, Reply, codec};
+use crate::keyspace::namespaces::ShardNamespaces;
+pub use crate::keyspace::stored::Stored;
+use crate::keyspace::uses::hash;
+use crate::keyspace::{Changes, KEY_OVERHEAD_BYTES, Keyspace, counted_bytes};
+
+pub mod content;
+mod cost;
+pub mod effects;
+pub mod meta;
+pub mod release;
+
+/// The maximum accounted size of a string key.
+const PLAIN_BYTES_MAX: u64 =
+    (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
+
+/// The contents of one shard: a pure function of its log.
+///
+/// A clone is a point-in-time view, made in O(1). While it lives, the state copies the parts that it changes, so drop
+/// it soon.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    keyspace: Keyspace,
+    /// Ascending, non-empty, non-adjacent ranges.
+    slots: Arc<[RangeInclusive<Slot>]>,
+    epoch: Epoch,
+    /// Outside the meta shard it has only namespaces.
+    meta: Arc<Meta>,
+}
+
+/// The result of applying an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    /// The replies to its commands, in order.
+    pub replies: Vec<Reply>,
+    /// The changes that they made.
+    pub changes: Changes,
+}
+
+/// What a command would add if it were applied now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Growth {
+    /// By how much [`State::bytes`] would grow.
+    pub bytes: u64,
+    /// The accounted size of the largest key that it would write, if larger than any of them now; else 0.
+    pub key_bytes: u64,
+}
+
+/// The shard does not own the key's slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the slot belongs to another shard, as of epoch {epoch} of the slot map")]
+pub struct NotOwner {
+    /// The version of the slot map that the shard knows. 0: it owns nothing yet.
+    pub epoch: Epoch,
+}
+
+impl State {
+    /// Returns it with another keyspace, to test what snapshots hold of one.
+    pub fn with_keyspace(self, keyspace: Keyspace) -> Self {
+        Self { keyspace, ..self }
+    }
+
+    /// Returns its keys and values.
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// Applies one committed entry, whose commands have passed [`Command::check_supported`].
+    pub fn apply(&mut self, entry: &Entry) -> Applied {
+        let mut changes = Changes::default();
+        self.keyspace.pass(entry.stamp, entry.expired_max, &mut changes);
+        let before = self.applied();
+        let commands = entry.commands.iter();
+        let replies = commands.map(|command| self.execute(command, &mut changes)).collect();
+        if let Some(eviction) = &entry.eviction {
+            self.keyspace.make_room(eviction, before, &mut changes);
+        }
+        Applied { replies, changes }
+    }
+
+    /// Returns what is stored under `key`, if the key exists.
+    pub fn get(&self, key: &Key) -> Result<Option<&Stored>, NotOwner> {
+        self.check_owner(Slot::of(key))?;
+        Ok(self.keyspace.get(key))
+    }
+
+    /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
+    pub fn read(
+        &self,
+        calls: &[Call],
+        now: LogTime,
+        context: CallContext,
+    ) -> Result<Looked, NotOwner> {
+        if !self.owns_keys(calls.iter().flat_map(Call::keys)) {
+            return Err(NotOwner { epoch: self.epoch });
+        }
+        Ok(commands::look(calls, &self.keyspace, now, context))
+    }
+
+    /// Returns the stored keys from `from` upwards, except those that another shard owns. A skipped key yields `None`,
+    /// so that the caller can bound the work.
+    pub fn scan(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Option<&Stored>)> {
+        self.keyspace.iter_from(from).map(|stored| {
+            let is_here = stored.exists_at(self.now()) && self.owns(Slot::of_bytes(stored.key()));
+            (stored.key(), is_here.then_some(stored))
+        })
+    }
+
+    /// Visits a bounded number of keys from `from` upwards, calling `see` with each existing key's accounted size and
+    /// use count. Returns where to resume.
+    pub fn weigh(
+        &self,
+        from: &[u8],
+        visits: usize,
+        mut see: impl FnMut(&Stored, u64, u8),
+    ) -> Option<Vec<u8>> {
+        let uses = self.keyspace.uses();
+        for (looked, stored) in self.keyspace.iter_from(from).enumerate() {
+            if looked == visits {
+                return Some(stored.key().to_vec());
+            }
+            if stored.exists_at(self.now()) {
+                see(stored, counted_bytes(stored), uses.of(hash(stored.key())));
+            }
+        }
+        None
+    }
+
+    /// Returns the shard's time: the greatest stamp of any applied entry.
+    pub fn now(&self) -> LogTime {
+        self.keyspace.now()
+    }
+
+    /// Returns the count of mutations applied.
+    pub fn applied(&self) -> Revision {
+        self.keyspace.applied()
+    }
+
+    /// Returns the slot map version that assigned the shard its slots. 0: none has yet.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Returns the cluster's map. Outside the meta shard it has only namespaces.
+    pub fn meta(&self) -> &Arc<Meta> {
+        &self.meta
+    }
+
+    /// Whether the shard owns `slot`.
+    pub fn owns(&self, slot: Slot) -> bool {
+        let at = self.slots.partition_point(|range| *range.end() < slot);
+        self.slots.get(at).is_some_and(|range| range.contains(&slot))
+    }
+
+    /// Returns the number of keys, including expired ones not yet removed.
+    pub fn keys(&self) -> u64 {
+        self.keyspace.len() as u64
+    }
+
+    /// Returns how many of them have a deadline.
+    pub fn expiring_keys(&self) -> u64 {
+        self.keyspace.expiring() as u64
+    }
+
+    /// Returns the keys' accounted bytes, including keys not yet removed.
+    pub fn bytes(&self) -> u64 {
+        self.keyspace.bytes()
+    }
+
+    /// Returns the bytes of keys with a deadline.
+    pub fn expiring_bytes(&self) -> u64 {
+        self.keyspace.expiring_bytes()
+    }
+
+    /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
+    pub fn evictable_bytes(&self, policy: Policy) -> u64 {
+        self.keyspace.evictable_bytes(policy)
+    }
+
+    /// Returns some of the keys that the cluster's `policy` may evict.
+    pub fn sample_evictable(&self, policy: Policy) -> Vec<&Stored> {
+        self.keyspace.sample_evictable(policy)
+    }
+
+    /// Returns its namespaces.
+    pub fn namespaces(&self) -> &ShardNamespaces {
+        self.keyspace.namespaces()
+    }
+
+    /// Returns what a command would add if it were applied now.
+    pub fn growth(&self, command: &Command) -> Growth {
+        match command {
+            Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) => {
+                return Growth::default();
+            }
+            // An existing number may gain a digit; that is no reason to reject increments.
+            Command::Increment { increment, .. } if self.keyspace.get(&increment.key).is_some() => {
+                return Growth::default();
+            }
+            Command::Increment { .. }
+            | Command::Put { .. }
+            | Command::Transact(_)
+            | Command::Run(_) => {}
+        }
+        let (mut after, mut changes) = (self.clone(), Changes::default());
+        after.execute(command, &mut changes);
+        let largest = |state: &Self| {
+            let keys = changes.keys.iter().map(|key| state.keyspace.key_bytes(key.as_bytes()));
+            keys.max().unwrap_or(0)
+        };
+        let (before, now) = (largest(self), largest(&after));
+        Growth {
+            bytes: after.bytes().saturating_sub(self.bytes()),
+            key_bytes: if before < now { now } else { 0 },
+        }
+    }
+
+    /// Returns an upper bound on a command's growth in any state, if there is one. Cheaper.
+    pub fn growth_max(command: &Command) -> u64 {
+        let items = match command {
+            Command::Transact(transaction) => transaction.items() as u64,
+            Command::Run(batch) if batch.calls.iter().any(Call::copies) => return u64::MAX,
+            // Some write more than their arguments: a bit set far past the end.
+            Command::Run(batch) => {
+                let words = batch.calls.iter().map(|call| call.words.len() as u64).sum::<u64>();
+                let more = batch.calls.len() as u64 * limits::VALUE_BYTES_MAX as u64;
+                return codec::command_bytes(command) as u64 + more + words * KEY_OVERHEAD_BYTES;
+            }
+            Command::Put { .. }
+            | Command::Delete { .. }
+            | Command::Increment { .. }
+            | Command::Own { .. }
+            | Command::Meta(_) => 1,
+        };
+        let item_bytes = KEY_OVERHEAD_BYTES + increment::SUM_BYTES_MAX;
+        codec::command_bytes(command) as u64 + items * item_bytes
+    }
+
+    /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than
+    /// [`State::growth`].
+    pub fn key_bytes_max(&self, command: &Command) -> u64 {
+        let Command::Run(batch) = command else { return Self::growth_max(command) };
+        if batch.calls.iter().any(Call::copies) {
+            return u64::MAX;
+        }
+        let words = batch.calls.iter().map(|call| call.words.len() as u64).sum::<u64>();
+        let new = codec::command_bytes(command) as u64 + words * KEY_OVERHEAD_BYTES;
+        let collections = batch.keys().map(|key| self.keyspace.collection_bytes(key));
+        let added = match collections.max().unwrap_or(0) {
+            0 => new,
+            // Data moved between keys is not in the arguments.
+            largest => {
+                let moves = batch.calls.iter().filter(|call| 1 < call.keys().count()).count();
+                largest + new + moves as u64 * limits::VALUE_BYTES_MAX as u64
+            }
+        };
+        added.max(PLAIN_BYTES_MAX)
+    }
+
+    /// Returns the earliest deadline of any stored key. It has passed if expired keys wait for
+    /// their removal.
+    pub fn next_deadline(&self) -> Option<LogTime> {
+        self.keyspace.next_deadline()
+    }
+
+    /// Whether expired keys wait for their removal.
+    pub fn has_expired(&self) -> bool {
+        self.next_deadline().is_some_and(|deadline| deadline <= self.now())
+    }
+
+    fn execute(&mut self, command: &Command, changes: &mut Changes) -> Reply {
+        if let Command::Run(batch) = command {
+            self.keyspace.upgrade(batch.release);
+        }
+        let is_here = match command {
+            Command::Own { .. } | Command::Meta(_) => true,
+            Command::Run(batch) => self.owns_keys(batch.keys()),
+            Command::Put { .. }
+            | Command::Delete { .. }
+            | Command::Increment { .. }
+            | Command::Transact(_) => command.slot().is_some_and(|slot| self.owns(slot)),
+        };
+        let result = if is_here {
+            let checkpoint = self.keyspace.checkpoint(|| limited_keys(command), changes);
+            let result = self.change(command, changes);
+            match self.keyspace.enforce_limits(checkpoint, changes) {
+                Ok(()) => result,
+                Err(violation) => CommandResult::OverLimit(violation.into()),
+            }
+        } else {
+            CommandResult::WrongShard { epoch: self.epoch }
+        };
+        Reply { result, applied: self.applied(), log_time: self.now() }
+    }
+
+    fn change(&mut self, command: &Command, changes: &mut Changes) -> CommandResult {
+        if let Command::Run(batch) = command {
+            return CommandResult::Outputs(commands::run(batch, &mut self.keyspace, changes));
+        }
+        let mut edit = self.keyspace.edit(changes, CallContext::outside(0));
+        match command {
+            Command::Put { key, value, ttl, condition } => {
+                put::put(edit.by("SET"), key, value, *ttl, *condition)
+            }
+            Command::Delete { key, condition } => {
+                key::delete::delete(edit.by("DEL"), key, *condition)
+            }
+            Command::Increment { increment, condition } => {
+                increment::increment_if(edit.by("INCRBY"), increment, *condition)
+            }
+            Command::Transact(transaction) => transaction::transact(&mut edit, transaction),
+            Command::Run(_) => unreachable!("each of its calls edits by itself"),
+            Command::Own { slots, epoch } => self.own(slots, *epoch),
+            Command::Meta(command) => self.change_meta(command),
+        }
+    }
+
+    fn check_owner(&self, slot: Slot) -> Result<(), NotOwner> {
+        if self.owns(slot) { Ok(()) } else { Err(NotOwner { epoch: self.epoch }) }
+    }
+
+    /// Whether the shard owns the slots of all these keys.
+    fn owns_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
+        keys.all(|key| self.owns(Slot::of_bytes(key)))
+    }
+
+    fn own(&mut self, slots: &[RangeInclusive<Slot>], epoch: Epoch) -> CommandResult {
+        if self.epoch < epoch {
+            self.epoch = epoch;
+            self.slots = slots.into();
+        }
+        CommandResult::Owned { epoch: self.epoch }
+    }
+
+    fn change_meta(&mut self, command: &MetaCommand) -> CommandResult {
+        let changed = self.meta.is_changed_by(command);
+        if changed {
+            let now = self.now();
+            Arc::make_mut(&mut self.meta).change(command, now);
+            if let MetaCommand::Namespaces(namespaces) = command {
+                self.keyspace.set_namespaces(Arc::clone(namespaces));
+            }
+        }
+        CommandResult::Meta { version: self.meta.version(), changed }
+    }
+}
+
+/// Returns the keys for which a command is checked against the limits of namespaces. Calls are checked one by one.
+fn limited_keys(command: &Command) -> Vec<&[u8]> {
+    match command {
+        Command::Put { key, .. } => vec![key.as_bytes()],
+        Command::Increment { increment, .. } => vec![increment.key.as_bytes()],
+        Command::Transact(transaction) => transaction.keys().map(Key::as_bytes).collect(),
+        Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) | Command::Run(_) => {
+            Vec::new()
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! Scripts test single commands; property tests check invariants over any log.
+
+mod batches;
+mod codec;
+mod content;
+mod events;
+mod eviction;
+mod namespaces;
+mod operations;
+mod properties;
+mod ranges;
+mod released;
+mod scripts;
+mod transactions;
+
+/// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.
+fn seed() -> u64 {
+    let seed = std::env::var("STEADFAST_TEST_SEED");
+    seed.map_or(1, |text| text.parse().expect("STEADFAST_TEST_SEED is a number"))
+}

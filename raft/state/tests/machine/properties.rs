@@ -1,0 +1,542 @@
+//! What holds for every log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::Index;
+use steadfast_codec::types::{Epoch, Key, LogTime, NodeId, Revision, Slot, TtlMs, Value};
+use steadfast_state::entry::eviction::{Eviction, Policy};
+use steadfast_state::entry::increment::{Counted, Increment, TtlPolicy, Uncounted};
+use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use steadfast_state::entry::transaction::{
+    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
+};
+use steadfast_state::entry::{Command, CommandResult, Condition, Entry, Reply, codec};
+use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
+use steadfast_state::machine::content::Loader;
+use steadfast_state::machine::{Growth, State};
+
+use crate::codec::any::{
+    any_condition, any_increment, any_meta_command, any_slots, any_transaction, any_value,
+};
+use crate::codec::{key, slots};
+
+/// Few keys, so that commands collide; of three slots, so that some are owned and some not.
+const KEYS: [&str; 6] = ["a", "b", "c", "{a}x", "{a}y", "{b}x"];
+
+/// Those of one slot.
+const KEYS_OF_A_SLOT: [&str; 3] = ["a", "{a}x", "{a}y"];
+
+fn any_key() -> impl Strategy<Value = Key> {
+    prop::sample::select(&KEYS).prop_map(key)
+}
+
+fn any_command() -> impl Strategy<Value = Command> {
+    let ttl = prop_oneof![2 => Just(None), 3 => (1..60_u64).prop_map(|ms| Some(TtlMs(ms)))];
+    let owned = prop_oneof![4 => Just(slots(&[(0, Slot::COUNT - 1)])), 1 => any_slots()];
+    prop_oneof![
+        8 => (any_key(), any_value(), ttl, any_condition(0..40_u64)).prop_map(
+            |(key, value, ttl, condition)| Command::Put { key, value, ttl, condition }
+        ),
+        4 => (any_key(), any_condition(0..40_u64))
+            .prop_map(|(key, condition)| Command::Delete { key, condition }),
+        1 => (owned, 0..9_u64)
+            .prop_map(|(slots, epoch)| Command::Own { slots, epoch: Epoch(epoch) }),
+        2 => any_meta_command().prop_map(Command::Meta),
+        5 => (any_increment(any_key(), 1..60_u64), any_condition(0..40_u64)).prop_map(
+            |(increment, condition)| Command::Increment {
+                increment: Box::new(increment),
+                condition
+            }
+        ),
+        5 => any_transaction(
+            prop::sample::select(&KEYS_OF_A_SLOT).prop_map(key).boxed(),
+            60,
+            0..40_u64
+        )
+        .prop_map(|transaction| Command::Transact(Box::new(transaction))),
+    ]
+}
+
+/// A log whose stamps mostly go forward, and whose shard soon owns its keys.
+fn any_log() -> impl Strategy<Value = Vec<Entry>> {
+    let entry = (-20..40_i64, 0..3_u32, vec(any_command(), 0..5));
+    vec(entry, 0..60).prop_map(|entries| {
+        let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
+        let mut stamp = 1_000_u64;
+        let mut log = vec![Entry {
+            stamp: LogTime(stamp),
+            expired_max: 0,
+            eviction: None,
+            commands: vec![all],
+        }];
+        for (step, expired_max, commands) in entries {
+            stamp = stamp.saturating_add_signed(step);
+            log.push(Entry { stamp: LogTime(stamp), expired_max, eviction: None, commands });
+        }
+        log
+    })
+}
+
+/// One whose entries also evict.
+fn any_evicting_log() -> impl Strategy<Value = Vec<Entry>> {
+    let policy = proptest::sample::select(Policy::ALL.to_vec());
+    let eviction = (policy, 0..600_u64, 0..4_u32, vec(any::<u32>(), 0..4));
+    (any_log(), vec(eviction, 60)).prop_map(|(mut log, evictions)| {
+        for (entry, (policy, bytes_max, keys_max, reads)) in log.iter_mut().zip(evictions) {
+            entry.eviction =
+                Some(Eviction { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
+        }
+        log
+    })
+}
+
+fn replayed(log: &[Entry]) -> State {
+    let mut state = State::default();
+    for entry in log {
+        state.apply(entry);
+    }
+    state
+}
+
+fn stream(state: &State) -> Vec<u8> {
+    state.chunks().flatten().collect()
+}
+
+/// A reference model of the semantics: no index, no lazy removal, no counting.
+#[derive(Default)]
+struct Plain {
+    keys: BTreeMap<Key, (Value, u64, Option<u64>)>,
+    now: u64,
+    applied: u64,
+    owned: Vec<std::ops::RangeInclusive<Slot>>,
+    epoch: u64,
+    version: u64,
+    nodes: Vec<(NodeId, Addresses)>,
+    shards: Vec<ShardRecord>,
+}
+
+impl Plain {
+    fn apply(&mut self, entry: &Entry) -> Vec<Reply> {
+        self.now = self.now.max(entry.stamp.0);
+        let now = self.now;
+        self.keys.retain(|_, (_, _, deadline)| deadline.is_none_or(|deadline| now < deadline));
+        let replies = entry.commands.iter().map(|command| {
+            let result = self.execute(command);
+            Reply { result, applied: Revision(self.applied), log_time: LogTime(now) }
+        });
+        replies.collect()
+    }
+
+    fn execute(&mut self, command: &Command) -> CommandResult {
+        if key_of(command).is_some_and(|key| !self.owns(key)) {
+            return CommandResult::WrongShard { epoch: Epoch(self.epoch) };
+        }
+        match command {
+            Command::Put { condition, .. }
+            | Command::Delete { condition, .. }
+            | Command::Increment { condition, .. }
+                if !self.holds(key_of(command).expect("it has one"), *condition) =>
+            {
+                let found = self.keys.get(key_of(command).expect("it has one"));
+                let current = found.map(|(_, revision, _)| Revision(*revision));
+                CommandResult::ConditionFailed { current }
+            }
+            Command::Transact(transaction) => self.transact(transaction),
+            Command::Run(_) => unreachable!("scripts say what these do"),
+            Command::Increment { increment, .. } => match self.count(increment) {
+                Ok(counted) => CommandResult::Counted(counted),
+                Err(uncounted) => CommandResult::Uncounted(uncounted),
+            },
+            Command::Put { key, value, ttl, .. } => {
+                self.applied += 1;
+                let deadline = ttl.map(|ttl| self.now + ttl.0);
+                let before = self.keys.insert(key.clone(), (value.clone(), self.applied, deadline));
+                CommandResult::Stored { created: before.is_none(), deadline: deadline.map(LogTime) }
+            }
+            Command::Delete { key, .. } => {
+                let existed = self.keys.remove(key).is_some();
+                self.applied += u64::from(existed);
+                CommandResult::Deleted { existed }
+            }
+            Command::Own { slots, epoch } => {
+                if self.epoch < epoch.0 {
+                    (self.owned, self.epoch) = (slots.clone(), epoch.0);
+                }
+                CommandResult::Owned { epoch: Epoch(self.epoch) }
+            }
+            Command::Meta(command) => {
+                let changed = self.change_map(command);
+                self.version += u64::from(changed);
+                CommandResult::Meta { version: Epoch(self.version), changed }
+            }
+        }
+    }
+
+    fn count(&mut self, increment: &Increment) -> Result<Counted, Uncounted> {
+        let Increment { key, by, initial, min, max, life } = increment;
+        let before = self.keys.get(key);
+        let current = match before {
+            None => *initial,
+            Some((value, _, _)) => {
+                let text = String::from_utf8_lossy(value.as_bytes()).into_owned();
+                let number = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
+                number.ok_or(Uncounted::NotANumber)?
+            }
+        };
+        let sum = i128::from(current) + i128::from(*by);
+        let value = i64::try_from(sum).map_err(|_too_large| Uncounted::Overflow { current })?;
+        if !(min.unwrap_or(i64::MIN)..=max.unwrap_or(i64::MAX)).contains(&value) {
+            return Err(Uncounted::PastBound { current });
+        }
+        let created = before.is_none();
+        let deadline = match life {
+            TtlPolicy::OfCreated(ttl) if created => Some(self.now + ttl.0),
+            TtlPolicy::Renewed(ttl) => Some(self.now + ttl.0),
+            TtlPolicy::Kept | TtlPolicy::OfCreated(_) => {
+                before.and_then(|(_, _, deadline)| *deadline)
+            }
+        };
+        self.applied += 1;
+        let text = crate::codec::value(&value.to_string());
+        self.keys.insert(key.clone(), (text, self.applied, deadline));
+        Ok(Counted { value, created, deadline: deadline.map(LogTime) })
+    }
+
+    /// Runs each step as its own command, then gives all one revision, or rolls back.
+    fn transact(&mut self, transaction: &Transaction) -> CommandResult {
+        let holds = |Check { key, test }: &Check| {
+            let found = self.keys.get(key);
+            match test {
+                Test::Absent => found.is_none(),
+                Test::Present => found.is_some(),
+                Test::RevisionIs(revision) => found.is_some_and(|(_, it, _)| *it == revision.0),
+                Test::ValueIs(value) => found.is_some_and(|(it, _, _)| it == value),
+            }
+        };
+        let succeeded = transaction.checks.iter().all(holds);
+        let steps = if succeeded { &transaction.then } else { &transaction.otherwise };
+        let (keys, applied) = (self.keys.clone(), self.applied);
+        let (mut results, mut found_bytes) = (vec![], 0);
+        for (step, it) in steps.iter().enumerate() {
+            let result = self.take(it, applied + 1, &mut found_bytes).and_then(|result| {
+                let fits = found_bytes <= u64::from(transaction.found_bytes_max);
+                if fits { Ok(result) } else { Err(Obstacle::TooMuchFound) }
+            });
+            match result {
+                Ok(result) => results.push(result),
+                Err(why) => {
+                    (self.keys, self.applied) = (keys, applied);
+                    let step = u16::try_from(step).expect("a few steps");
+                    return CommandResult::Aborted(Aborted { succeeded, step, why });
+                }
+            }
+        }
+        let changed = applied < self.applied;
+        self.applied = applied + u64::from(changed);
+        CommandResult::Transacted(Box::new(Transacted { succeeded, changed, results }))
+    }
+
+    fn take(
+        &mut self,
+        step: &Step,
+        revision: u64,
+        found_bytes: &mut u64,
+    ) -> Result<StepResult, Obstacle> {
+        let key = step.key();
+        let result = match step {
+            Step::Get { .. } => {
+                StepResult::FoundItem(self.keys.get(key).map(|(value, it, deadline)| {
+                    *found_bytes += value.as_bytes().len() as u64;
+                    let deadline = deadline.map(LogTime);
+                    FoundItem { value: value.clone(), revision: Revision(*it), deadline }
+                }))
+            }
+            Step::Put { value, ttl, .. } => {
+                self.applied += 1;
+                let deadline = ttl.map(|ttl| self.now + ttl.0);
+                let before = self.keys.insert(key.clone(), (value.clone(), 0, deadline));
+                let deadline = deadline.map(LogTime);
+                StepResult::Stored { created: before.is_none(), deadline }
+            }
+            Step::Delete { .. } => {
+                let existed = self.keys.remove(key).is_some();
+                self.applied += u64::from(existed);
+                StepResult::Deleted { existed }
+            }
+            Step::Increment(increment) => {
+                StepResult::Counted(self.count(increment).map_err(Obstacle::Uncounted)?)
+            }
+        };
+        if !matches!(step, Step::Get { .. })
+            && let Some((_, it, _)) = self.keys.get_mut(key)
+        {
+            *it = revision;
+        }
+        Ok(result)
+    }
+
+    fn change_map(&mut self, command: &MetaCommand) -> bool {
+        let (nodes, shards) = (self.nodes.clone(), self.shards.clone());
+        match command {
+            MetaCommand::Bootstrap(Bootstrap { nodes, shards, .. }) if self.version == 0 => {
+                (self.nodes, self.shards) = (nodes.clone(), shards.clone());
+                return true;
+            }
+            MetaCommand::Bootstrap(_) => {}
+            MetaCommand::Activate { group, epoch } => {
+                for record in &mut self.shards {
+                    if (record.group, record.epoch) == (*group, *epoch) {
+                        record.phase = Phase::Active;
+                    }
+                }
+            }
+            MetaCommand::Zone { .. }
+            | MetaCommand::Joined { .. }
+            | MetaCommand::Changed { .. }
+            | MetaCommand::Release(_)
+            | MetaCommand::Evict(_)
+            | MetaCommand::Users(_)
+            | MetaCommand::Libraries(_)
+            | MetaCommand::Namespaces(_)
+            | MetaCommand::Decide { .. } => unreachable!("scripts say what these do"),
+            MetaCommand::Announce { node, addresses } => {
+                for (_, told) in self.nodes.iter_mut().filter(|(it, _)| it == node) {
+                    *told = addresses.clone();
+                }
+            }
+        }
+        (nodes, shards) != (self.nodes.clone(), self.shards.clone())
+    }
+
+    fn owns(&self, key: &Key) -> bool {
+        self.owned.iter().any(|range| range.contains(&Slot::of(key)))
+    }
+
+    fn holds(&self, key: &Key, condition: Condition) -> bool {
+        let current = self.keys.get(key).map(|(_, revision, _)| *revision);
+        match condition {
+            Condition::Always => true,
+            Condition::Absent => current.is_none(),
+            Condition::Present => current.is_some(),
+            Condition::RevisionIs(revision) => current == Some(revision.0),
+        }
+    }
+}
+
+/// Returns the first key that a command is about.
+fn key_of(command: &Command) -> Option<&Key> {
+    match command {
+        Command::Put { key, .. } | Command::Delete { key, .. } => Some(key),
+        Command::Increment { increment, .. } => Some(&increment.key),
+        Command::Transact(transaction) => transaction.keys().next(),
+        Command::Own { .. } | Command::Meta(_) => None,
+        Command::Run(_) => unreachable!("scripts say what these do"),
+    }
+}
+
+/// Whether the model covers a command. Changes of the map's nodes are covered by scripts.
+fn is_in_plain_words(command: &Command) -> bool {
+    !matches!(
+        command,
+        Command::Meta(
+            MetaCommand::Zone { .. }
+                | MetaCommand::Joined { .. }
+                | MetaCommand::Changed { .. }
+                | MetaCommand::Release(_)
+                | MetaCommand::Evict(_)
+                | MetaCommand::Users(_)
+                | MetaCommand::Libraries(_)
+                | MetaCommand::Namespaces(_)
+                | MetaCommand::Decide { .. }
+        )
+    )
+}
+
+/// Returns the keys that a command stored something under, each once.
+fn keys_written(command: &Command, result: &CommandResult) -> BTreeSet<Key> {
+    match (command, result) {
+        (_, CommandResult::Stored { .. } | CommandResult::Counted(_)) => {
+            key_of(command).into_iter().cloned().collect()
+        }
+        (Command::Transact(transaction), CommandResult::Transacted(transacted)) => {
+            let Transaction { then, otherwise, .. } = &**transaction;
+            let steps = if transacted.succeeded { then } else { otherwise };
+            let writes = |step: &&Step| matches!(step, Step::Put { .. } | Step::Increment(_));
+            steps.iter().filter(writes).map(|step| step.key().clone()).collect()
+        }
+        _ => BTreeSet::new(),
+    }
+}
+
+/// Checks the state's own invariants, from nothing but what is stored.
+fn check_invariants(state: &State) -> Result<(), TestCaseError> {
+    let mut deadlines = vec![];
+    let (mut bytes, mut expiring_bytes) = (0, 0);
+    for stored in state.keyspace().iter() {
+        let value_bytes = stored.plain().expect("a value").value_bytes().len();
+        let counted = (stored.key().len() + value_bytes) as u64 + KEY_OVERHEAD_BYTES;
+        bytes += counted;
+        expiring_bytes += if stored.deadline().is_some() { counted } else { 0 };
+        deadlines.extend(stored.deadline().map(|_| stored));
+        prop_assert!(stored.revision() <= state.applied());
+    }
+    deadlines.sort_by_key(|stored| (stored.deadline(), stored.key()));
+    prop_assert_eq!((state.bytes(), state.expiring_bytes()), (bytes, expiring_bytes));
+    prop_assert!(state.keyspace().by_deadline().eq(deadlines));
+    Ok(())
+}
+
+proptest! {
+    // Each case is a whole log.
+    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 4, ..Default::default() })]
+
+    /// A replica rebuilt from a snapshot taken anywhere, plus the rest of the log, equals one that
+    /// applied the whole log: invariant 3 of the design.
+    #[test]
+    fn snapshot_plus_tail_is_the_log(
+        log in prop_oneof![any_log(), any_evicting_log()],
+        cut in any::<Index>(),
+        piece in 1..200_usize,
+    ) {
+        let (head, tail) = log.split_at(cut.index(log.len() + 1));
+        let mut loader = Loader::default();
+        for bytes in stream(&replayed(head)).chunks(piece) {
+            loader.feed(bytes).expect("the stream is whole");
+        }
+        let mut rebuilt = loader.finish().expect("the stream is whole");
+        prop_assert_eq!(&rebuilt, &replayed(head));
+        let replies: Vec<_> = tail.iter().map(|entry| rebuilt.apply(entry)).collect();
+
+        let mut whole = replayed(head);
+        let expected: Vec<_> = tail.iter().map(|entry| whole.apply(entry)).collect();
+        prop_assert_eq!(&replies, &expected);
+        prop_assert_eq!(&rebuilt, &whole);
+        prop_assert_eq!(stream(&rebuilt), stream(&whole));
+        prop_assert_eq!(rebuilt.hash(), whole.hash());
+    }
+
+    /// Replies and reads match the model.
+    #[test]
+    fn the_state_does_what_the_plain_words_say(mut log in any_log()) {
+        log.iter_mut().for_each(|entry| entry.commands.retain(is_in_plain_words));
+        let (mut state, mut plain) = (State::default(), Plain::default());
+        for entry in &log {
+            prop_assert_eq!(state.apply(entry).replies, plain.apply(entry));
+            let nodes = state.meta().nodes().iter();
+            prop_assert!(nodes.map(|(node, it)| (*node, it.addresses.clone())).eq(plain.nodes.clone()));
+            prop_assert!(state.meta().shards().values().eq(&plain.shards));
+            for key in KEYS.map(key) {
+                let found = state.get(&key);
+                prop_assert_eq!(found.is_ok(), plain.owns(&key));
+                let Ok(found) = found else { continue };
+                let found = found.map(|stored| {
+                    let value = stored.plain().expect("a value").value();
+                    (value, stored.revision().0, stored.deadline().map(|at| at.0))
+                });
+                prop_assert_eq!(found.as_ref(), plain.keys.get(&key));
+            }
+        }
+    }
+
+    /// The index of deadlines and the count of bytes follow from what is stored.
+    #[test]
+    fn index_and_count_are_those_of_the_keys(log in prop_oneof![any_log(), any_evicting_log()]) {
+        let mut state = State::default();
+        for entry in &log {
+            state.apply(entry);
+            check_invariants(&state)?;
+        }
+    }
+
+    /// The growth checked against the memory limit is what a command then adds, except for a few
+    /// digits of an existing number.
+    #[test]
+    fn growth_is_what_a_command_adds(log in any_log()) {
+        let mut state = State::default();
+        for entry in &log {
+            state.apply(&Entry { commands: vec![], ..entry.clone() });
+            for command in &entry.commands {
+                let (Growth { bytes: growth, key_bytes }, before) =
+                    (state.growth(command), state.bytes());
+                prop_assert!(growth <= State::growth_max(command));
+                prop_assert!(key_bytes <= state.key_bytes_max(command));
+                let commands = vec![command.clone()];
+                state.apply(&Entry { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
+                let grown = state.bytes().saturating_sub(before);
+                let digits = if matches!(command, Command::Increment { .. }) { 19 } else { 0 };
+                prop_assert!((growth..=growth + digits).contains(&grown), "{growth}, not {grown}");
+            }
+        }
+    }
+
+    /// Invariants 6 and 11 of the design: time and revisions only grow, and an expired key does
+    /// not return.
+    #[test]
+    fn time_and_revisions_only_grow(log in any_log()) {
+        let mut state = State::default();
+        let mut newest = BTreeMap::new();
+        for entry in &log {
+            let before = state.clone();
+            let replies = state.apply(entry).replies;
+            prop_assert!(before.now() <= state.now());
+            prop_assert!(before.applied() <= state.applied());
+            prop_assert!(replies.is_sorted_by_key(|reply| (reply.applied, reply.log_time)));
+
+            let mut written = vec![];
+            for (command, reply) in entry.commands.iter().zip(&replies) {
+                for key in keys_written(command, &reply.result) {
+                    let last = newest.insert(key.clone(), reply.applied).unwrap_or_default();
+                    prop_assert!(last < reply.applied, "revision {} after {last}", reply.applied);
+                    written.push(key);
+                }
+            }
+            for key in KEYS.map(key) {
+                if before.keyspace().get(&key).is_none() && !written.contains(&key) {
+                    prop_assert!(state.keyspace().get(&key).is_none(), "{key:?} returned");
+                }
+            }
+        }
+    }
+
+    /// A clone is a view of its moment, whatever becomes of the state.
+    #[test]
+    fn a_clone_stays_as_it_was(log in prop_oneof![any_log(), any_evicting_log()], cut in any::<Index>()) {
+        let (head, tail) = log.split_at(cut.index(log.len() + 1));
+        let mut state = replayed(head);
+        let view = state.clone();
+        let before = stream(&view);
+        for entry in tail {
+            state.apply(entry);
+        }
+        prop_assert_eq!(stream(&view), before);
+    }
+
+    /// How commands are spread over entries of one time makes no difference.
+    #[test]
+    fn an_entry_of_many_commands_is_many_entries(log in any_log()) {
+        let (mut together, mut apart) = (State::default(), State::default());
+        for entry in &log {
+            let replies = together.apply(entry).replies;
+            apart.apply(&Entry { commands: vec![], ..entry.clone() });
+            let single = entry.commands.iter().flat_map(|command| {
+                let commands = vec![command.clone()];
+                apart.apply(&Entry { stamp: entry.stamp, expired_max: 0, eviction: None, commands }).replies
+            });
+            prop_assert_eq!(replies, single.collect::<Vec<_>>());
+            prop_assert_eq!(&together, &apart);
+        }
+    }
+
+    /// What the state keeps pins no buffer that an entry came in.
+    #[test]
+    fn the_state_keeps_copies(log in any_log()) {
+        let mut state = State::default();
+        for entry in &log {
+            let bytes = codec::encode(entry);
+            state.apply(&codec::decode(&bytes).expect("it was just encoded"));
+            prop_assert!(bytes.is_unique());
+        }
+    }
+}

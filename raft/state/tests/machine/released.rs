@@ -1,0 +1,145 @@
+//! Entries that a release wrote replay with that release's results, or replicas would split during an upgrade.
+//!
+//! `released/VERSION.log` holds calls of every operation, as that release applied them:
+//!
+//! ```text
+//!   record   length u32 | entry | digest u64 of its replies, its events and the state after it
+//! ```
+//!
+//! At a release, `STEADFAST_TEST_RECORD=1 cargo test --workspace --lib released` adds its file. None is ever changed.
+
+use std::fs;
+use std::path::PathBuf;
+
+use bytes::{Bytes, BytesMut};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use steadfast_codec::types::{LogTime, Release, Revision};
+use steadfast_codec::{Decode, Encode, Sink, Source, limits};
+use steadfast_state::commands;
+use steadfast_state::entry::call::{Batch, Call};
+use steadfast_state::entry::{Command, Entry, codec};
+use steadfast_state::machine::{Applied, State};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::operations::{FILLS, calls, fill, filled_by, run};
+
+/// Every release that logs operations.
+const RELEASED: [Release; 1] = [Release::V0_2];
+
+fn path(release: Release) -> PathBuf {
+    format!("{}/tests/released/{release}.log", env!("CARGO_MANIFEST_DIR")).into()
+}
+
+fn digest(applied: &Applied, state: &State) -> u64 {
+    let mut out = BytesMut::new();
+    applied.replies.put(&mut out);
+    for event in &applied.changes.events {
+        (&event.key, event.revision).put(&mut out);
+        out.raw(event.operation.as_bytes());
+    }
+    out.raw(&state.hash().to_be_bytes());
+    xxh3_64(&out)
+}
+
+/// Returns a batch that gives a call's keys a type that suits it, makes the call, and writes once more.
+fn batch(call: Call, states: &[State], random: &mut StdRng) -> Batch {
+    let suits = |at: &usize| !run(&states[*at], &call).1.starts_with("WRONGTYPE");
+    let suitable: Vec<_> = (1..FILLS.len()).filter(suits).collect();
+    let commands = suitable.choose(random).map_or(&[][..], |at| FILLS[*at]);
+    let mut calls = Vec::new();
+    for key in call.keys() {
+        let key = str::from_utf8(key).expect("the keys are letters");
+        calls.extend(["DEL _"].iter().chain(commands).map(|command| fill(command, key)));
+    }
+    calls.extend([call, fill("INCR _", "last")]);
+    // Some run into the limits of their batch.
+    let (output_bytes_max, visits_max) =
+        if random.random_ratio(1, 5) { (70, 1) } else { (4 << 20, 1_000) };
+    let (release, seed) = (Release::LATEST, random.random());
+    Batch { release, output_bytes_max, visits_max, seed, calls, ..Batch::default() }
+}
+
+fn record() {
+    let (mut random, states) = (StdRng::seed_from_u64(1), FILLS.map(filled_by));
+    let (mut state, mut log) = (filled_by(&[]), BytesMut::new());
+    let logged = calls(&mut random, "").into_iter().filter(|call| call.script().is_none());
+    for (call, step) in logged.step_by(2).zip(0..) {
+        let commands = vec![Command::Run(batch(call, &states, &mut random).into())];
+        let stamp = LogTime(1_800_000_000_000 + 700 * step);
+        let entry = Entry { stamp, expired_max: 2, eviction: None, commands };
+        (codec::encode(&entry), digest(&state.apply(&entry), &state)).put(&mut log);
+    }
+    fs::write(path(Release::LATEST), log).expect("the folder is writable");
+}
+
+#[test]
+fn released_entries_replay_with_their_results() {
+    if std::env::var_os("STEADFAST_TEST_RECORD").is_some() {
+        record();
+    }
+    for release in RELEASED {
+        let mut log = Bytes::from(fs::read(path(release)).expect("each release has a log"));
+        let (mut state, mut entries) = (filled_by(&[]), 0);
+        while !log.is_empty() {
+            let (entry, expected): (Bytes, u64) = log.read().expect("a whole record");
+            let entry = codec::decode(&entry).expect("a released entry");
+            let applied = state.apply(&entry);
+            assert_eq!(digest(&applied, &state), expected, "{release}: {entry:?}: {applied:?}");
+            entries += 1;
+        }
+        assert!(900 < entries, "only {entries} entries of {release}");
+    }
+}
+
+#[test]
+fn a_later_option_is_refused_until_all_nodes_have_it() {
+    let check = |command, release| commands::check(&fill(command, "_"), release).map(drop);
+    assert_eq!(check("DELPREFIX a 9", Release::V0_2), Ok(()));
+    assert_eq!(check("DELPREFIX a 9 ALL", Release::V0_3), Ok(()));
+    let refused = check("DELPREFIX a 9 ALL", Release::V0_2).unwrap_err().to_string();
+    assert!(refused.contains("needs release 0.3 on all nodes"), "{refused}");
+}
+
+#[test]
+fn the_latest_release_is_that_of_the_build() {
+    assert_eq!(Release::of(env!("CARGO_PKG_VERSION")), Some(Release::LATEST));
+}
+
+/// These bytes are on users' disks. If they change, add a version; never edit them.
+#[test]
+fn batches_and_snapshots_of_0_3_keep_their_bytes() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let batch = Batch {
+        release: Release::V0_3,
+        is_transaction: true,
+        watched_since: vec![Revision(7)],
+        output_bytes_max: 99,
+        calls: vec![fill("SET k v", ""), fill("DEL k", "")],
+        ..Batch::default()
+    };
+    assert_eq!(
+        hex(&batch.to_bytes()),
+        "400000000063000000000000000000000000000200120002000000016b000000017600250001000000016b00\
+        0000030100010000000000000007"
+    );
+    assert_eq!(Batch::from_bytes(batch.to_bytes()).as_ref(), Ok(&batch));
+    let mut state = filled_by(&[]);
+    super::transactions::apply(&mut state, batch);
+    let content = "08000000000000000100000000000000020000000000000001000100003fff00000000000000000000000000\
+        0000000000000000000000000000000000000000000000000000000100000000000000000000000000000000\
+        0000000000000000000000000000000000000000000000000000000000000000000000000000000000000000\
+        0000000000000000000000000000000000000000000000000300000000000000000001001d00000000000000\
+        000001a921e3700000000000000001";
+    assert_eq!(hex(&state.chunks().collect::<Vec<_>>().concat()), content);
+}
+
+/// Apply reads these, and no entry carries them. To change one, keep the old value for earlier releases: see
+/// `Edit::release`.
+#[test]
+fn limits_of_apply_are_as_released() {
+    let limits = [limits::KEY_BYTES_MAX, limits::VALUE_BYTES_MAX, limits::SCAN_PAGE_BYTES_MAX];
+    assert_eq!(limits, [1 << 10, 1 << 20, 4 << 20]);
+    assert_eq!((limits::SCAN_VISITS_MAX, limits::LEASE_MS_MAX), (8_192, 3_600_000));
+}

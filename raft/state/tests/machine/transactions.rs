@@ -1,0 +1,169 @@
+//! Transactions and scripts stop at limits, and `WATCH` sees every change.
+
+use steadfast_codec::types::{Key, LogTime, Release, Revision};
+use steadfast_state::commands::limit;
+use steadfast_state::entry::call::{Batch, Call, Output};
+use steadfast_state::entry::{Command, CommandResult, Entry};
+use steadfast_state::machine::{Applied, State, Stored};
+
+use super::operations::{fill, filled_by, rebuilt};
+
+/// Returns a batch of 0.3 with small limits. Commands are separated by `|`.
+pub(super) fn batch(commands: &str) -> Batch {
+    let calls = commands.split(" | ").map(|command| fill(command, "_")).collect();
+    let (output_bytes_max, visits_max) = (200, 10);
+    Batch { release: Release::V0_3, output_bytes_max, visits_max, calls, ..Batch::default() }
+}
+
+pub(super) fn entry(state: &State, batch: Batch) -> Entry {
+    let commands = vec![Command::Run(batch.into())];
+    Entry { stamp: state.now(), expired_max: 0, eviction: None, commands }
+}
+
+/// Applies a batch as a leader does, and returns its replies and changes.
+pub(super) fn apply(state: &mut State, batch: Batch) -> (Option<Vec<Output>>, Applied) {
+    let effects = state.clone().run_scripts(entry(state, batch), &mut steadfast_lua::run);
+    let applied = state.apply(&effects.entry);
+    let mut reply = applied.replies[0].clone();
+    if let Some(of_script) = effects.script_replies[0].clone() {
+        reply = of_script.check(&reply);
+    }
+    let CommandResult::Outputs(outputs) = reply.result else { panic!("{reply:?}") };
+    (outputs, applied)
+}
+
+fn script(text: &str) -> Call {
+    let Call { operation, .. } = fill("EVAL", "");
+    Call { operation, words: vec![text.to_owned().into(), "0".into()] }
+}
+
+/// Returns a state in which each command of [`OVER_LIMITS`] exceeds one.
+fn crowded() -> State {
+    let mut state = filled_by(&[]);
+    let items = "item ".repeat(40);
+    let fill = format!("RPUSH list {items}last | SETRANGE long 1048575 x | SET kept 1");
+    apply(&mut state, batch(&fill));
+    state
+}
+
+const OVER_LIMITS: [&str; 6] = [
+    "APPEND long x",
+    "LPOS list last",
+    "LREM list 0 last",
+    "LCS long long",
+    "LPOP list 41",
+    "GET long",
+];
+
+#[test]
+fn a_limit_undoes_its_whole_transaction() {
+    let before = crowded();
+    for command in
+        OVER_LIMITS.into_iter().chain(["LRANGE list 0 -1", "MGET long long long long long"])
+    {
+        for has_script in [false, true] {
+            let mut batch = batch(&format!("DEL kept | SET new 1 | {command} | DEL list"));
+            batch.calls.extend(has_script.then(|| script("return 1")));
+            let mut state = before.clone();
+            let (outputs, applied) = apply(&mut state, Batch { is_transaction: true, ..batch });
+            assert!(limit::aborted(&outputs.unwrap()).is_some(), "{command}");
+            assert!(state == before && applied.changes.events.is_empty(), "{command}");
+        }
+    }
+}
+
+#[test]
+fn errors_that_redis_has_too_let_a_transaction_go_on() {
+    let mut state = crowded();
+    let batch = Batch { is_transaction: true, ..batch("DEL kept | SETBIT b x 1 | DEL list") };
+    let outputs = apply(&mut state, batch).0.unwrap();
+    assert!(matches!(outputs[..], [Output::Integer(1), Output::Failed(_), Output::Integer(1)]));
+}
+
+#[test]
+fn a_script_that_exceeds_a_limit_undoes_its_transaction() {
+    let before = crowded();
+    for text in
+        ["return ('x'):rep(2e9)", "return ('x'):rep(300)", "redis.call('lpos', 'list', 'last')"]
+    {
+        let mut batch = batch("DEL kept | DEL list");
+        batch.calls.insert(1, script(text));
+        let mut state = before.clone();
+        let (outputs, _) = apply(&mut state, Batch { is_transaction: true, ..batch });
+        assert!(limit::aborted(&outputs.unwrap()).is_some() && state == before, "{text}");
+    }
+}
+
+#[test]
+fn no_script_catches_a_limit() {
+    let before = crowded();
+    let commands = OVER_LIMITS[..4].iter().chain(&[
+        "KEYS *",
+        "DBSIZE",
+        "SETBIT b 9999999 1",
+        "BITFIELD b GET u8 9999999",
+    ]);
+    let calls = commands.map(|it| format!("redis.pcall('{}')", it.replace(' ', "', '")));
+    let others = [
+        "redis.pcall('lrange', 'list', 0, -1)",
+        "redis.pcall('set', ('k'):rep(2000), 1)",
+        "redis.pcall('set', 'k', ('v'):rep(2e6))",
+        "pcall(redis.call, 'append', 'long', 'x')",
+        "xpcall(function() redis.call('append', 'long', 'x') end, tostring)",
+        "coroutine.resume(coroutine.create(function() redis.call('append', 'long', 'x') end))",
+        "pcall(string.rep, 'x', 2e9)",
+    ];
+    for caught in calls.chain(others.map(String::from)) {
+        let text = format!("redis.call('del', 'kept') {caught} return redis.call('del', 'list')");
+        let mut state = before.clone();
+        let (outputs, _) =
+            apply(&mut state, Batch { calls: vec![script(&text)], ..batch("GET a") });
+        let output = &outputs.unwrap()[0];
+        assert!(limit::exceeded(output).is_some() && state == before, "{caught}: {output:?}");
+    }
+}
+
+/// Watches `k` after `before`, and returns whether a transaction still runs after `between` and 100 ms.
+fn runs(before: &str, between: &str, expired_max: u32) -> bool {
+    let mut state = filled_by(&[]);
+    apply(&mut state, batch(before));
+    let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
+    let revision = state.get(&key).unwrap().map_or(Revision(0), Stored::revision);
+    let (watched, watched_since) = (vec![(key, revision)], vec![state.applied()]);
+    apply(&mut state, batch(between));
+    let stamp = LogTime(state.now().0 + 100);
+    state.apply(&Entry { stamp, expired_max, eviction: None, commands: Vec::new() });
+    let mut restored = rebuilt(&state);
+    assert_eq!(restored, state);
+    apply(&mut restored, Batch { watched, watched_since, ..batch("SET k 2") }).0.is_some()
+}
+
+#[test]
+fn watch_sees_every_change_of_its_key() {
+    let fields = "HSET k a 1 b 2 | HPEXPIRE k 50 FIELDS 1 a";
+    for (before, between) in [
+        ("SET a 1", "SET k 1 | DEL k"),
+        ("SET a 1", "SET k 1 PX 50"),
+        ("SET a 1", "RPUSH k 1 | LPOP k"),
+        ("SET a 1", "RENAME a k | RENAME k a"),
+        ("SET a 1", "SET k 1 | DELPREFIX  1 ALL"),
+        ("SET a 1", "HSET k a 1 | HPEXPIRE k 50 FIELDS 1 a"),
+        ("SET k 1 PX 50", "GET a"),
+        (fields, "GET a"),
+    ] {
+        // Whether or not what has expired is removed yet.
+        assert_eq!([0, 10].map(|it| runs(before, between, it)), [false; 2], "{before}; {between}");
+    }
+}
+
+#[test]
+fn watch_ignores_other_keys_and_earlier_changes() {
+    for (before, between) in [
+        ("SET k 1 | DEL k", "SET a 1 | DEL a | DEL k"),
+        ("SET k 1", "SET a 1 PX 50"),
+        ("HSET k a 1 | HPEXPIRE k 5000 FIELDS 1 a", "SET a 1"),
+        ("MSET a 1 b 2", "DELPREFIX  1 ALL"),
+    ] {
+        assert_eq!([0, 10].map(|it| runs(before, between, it)), [true; 2], "{before}; {between}");
+    }
+}
