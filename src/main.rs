@@ -26,6 +26,8 @@ mod directory;
 mod http;
 mod items;
 mod memory;
+#[cfg(test)]
+mod reference;
 mod resp;
 mod server;
 mod stopped;

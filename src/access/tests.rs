@@ -14,7 +14,7 @@ use crate::resp::tests::with_node_and_token;
 
 /// The token of the node.
 pub(crate) const TOKEN: &str = "the-token-of-the-nodes";
-/// The columns of `docs/permissions.md`. Each user's token is its name.
+/// The columns of `docs/reference/permissions.md`. Each user's token is its name.
 pub(crate) const CALLERS: [Option<&str>; 5] =
     [None, Some("reader"), Some("other"), Some("writer"), Some("admin")];
 
@@ -68,31 +68,19 @@ pub(crate) fn allowed(need: Need) -> [bool; 5] {
     }
 }
 
-/// Checks the table under a heading of `docs/permissions.md`. Names share a row where group and answers are alike.
+/// Checks the table under a heading of `docs/reference/permissions.md`. Names share a row where group and answers are alike.
 pub(crate) fn check_table(heading: &str, seen: Vec<(String, String, [bool; 5])>) {
-    const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/permissions.md");
-    static FILE: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let mut rows: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (group, name, allowed) in seen {
         rows.entry((group, std::cmp::Reverse(allowed))).or_default().push(format!("`{name}`"));
     }
-    let mut table =
-        format!("## {heading}\n\n| Needs | | nobody | reader | other | writer | admin |\n");
-    table.push_str("|---|---|---|---|---|---|---|\n");
-    for ((group, allowed), mut names) in rows {
+    let rows = rows.into_iter().map(|((group, allowed), mut names)| {
         names.sort();
-        let allowed = allowed.0.map(|it| if it { "yes" } else { "-" }).join(" | ");
-        table.push_str(&format!("| {group} | {} | {allowed} |\n", names.join(", ")));
-    }
-    let _alone = FILE.lock();
-    let text = std::fs::read_to_string(PATH).unwrap();
-    if std::env::var_os("STEADFAST_TEST_WRITE").is_some() {
-        let (before, rest) = text.split_once(&format!("## {heading}\n\n")).unwrap();
-        let after = rest.split_once("\n\n").unwrap().1;
-        return std::fs::write(PATH, format!("{before}{table}\n{after}")).unwrap();
-    }
-    let hint = "STEADFAST_TEST_WRITE=1 cargo test --workspace --bins as_declared";
-    assert!(text.contains(&format!("{table}\n")), "docs/permissions.md is old: {hint}");
+        let [nobody, reader, other, writer, admin] =
+            allowed.0.map(|is_allowed| if is_allowed { "yes" } else { "-" }.to_owned());
+        [group, names.join(", "), nobody, reader, other, writer, admin]
+    });
+    crate::reference::check_table("permissions.md", heading, rows);
 }
 
 /// The transport's own tests show that each is rejected without the token.

@@ -54,7 +54,7 @@ pub(crate) const KEYS: &[Key] = &[
         "redis_cluster",
         "none",
         "address",
-        "listen address for [Redis Cluster clients](redis.md#clusters), usually 127.0.0.1:7601; \
+        "listen address for [Redis Cluster clients](redis.md#ports), usually 127.0.0.1:7601; \
          use the same port offset from `http` on all nodes",
     ),
     flag("advertise_http", "as `http`", "host:port", "address advertised to clients"),
@@ -83,7 +83,7 @@ pub(crate) const KEYS: &[Key] = &[
         "token_file",
         "none",
         "path",
-        "the [cluster token](security.md#the-token), required from clients and peers",
+        "the [cluster token](security.md#cluster-token), required from clients and peers",
     ),
     flag("audit_log", "standard error", "path", "the [audit log](security.md#audit-log) file"),
     flag(
@@ -105,13 +105,13 @@ pub(crate) const KEYS: &[Key] = &[
         "false",
         "true or false",
         "also accept plaintext clients and peers, [while migrating to \
-         TLS](security.md#change-to-tls)",
+         TLS](security.md#enable-tls-on-a-running-cluster)",
     ),
     flag(
         "memory_limit",
         "the container or service limit, which also caps it; else none",
         "bytes",
-        "process memory limit, [shared](operate.md#memory) by data, log and clients; at least \
+        "process memory limit, [shared](memory.md) by data, log and clients; at least \
          256MiB",
     ),
     flag(
@@ -119,13 +119,13 @@ pub(crate) const KEYS: &[Key] = &[
         "derived from `memory_limit`; else none",
         "bytes",
         "data size limit for all shards on this node; at the limit, writes that grow the data are \
-         refused or [keys are evicted](operate.md#full); at least 1MiB",
+         refused or [keys are evicted](memory.md#eviction); at least 1MiB",
     ),
     flag(
         "threads",
         "one per core, at most 16",
         "count",
-        "[threads](operate.md#threads) for shards and connections; 1 to 64",
+        "[threads](operate.md#tuning) for shards and connections; 1 to 64",
     ),
     no_flag("heartbeat_ms", "100", "milliseconds", "leader heartbeat interval; at least 10"),
     no_flag(
@@ -212,6 +212,7 @@ fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
 mod tests {
     use super::*;
     use crate::config::Layer;
+    use crate::reference::check_table;
 
     #[test]
     fn documented_settings_match_the_code() {
@@ -229,15 +230,14 @@ mod tests {
                 String::new()
             };
             let variable = format!("{PREFIX}{}", key.name.to_uppercase());
-            let Key { name, default, unit, what, .. } = key;
-            format!("| `{name}`{flag}<br>`{variable}` | {unit} | {default} | {what} |\n")
+            let Key { name, default, unit, what, .. } = *key;
+            [format!("`{name}`{flag}<br>`{variable}`"), unit.into(), default.into(), what.into()]
         };
-        let table: String = KEYS.iter().map(row).collect();
-        let document = include_str!("../../docs/settings.md");
-        assert!(document.contains(&table), "docs/settings.md must have this table:\n{table}");
+        check_table("settings.md", "Node settings", KEYS.iter().map(row));
+        let document = include_str!("../../docs/reference/settings.md");
         for variable in OTHERS.iter().chain([&CONFIG_ENV]) {
             let row = format!("\n| `{variable}` | ");
-            assert!(document.contains(&row), "docs/settings.md lacks {variable}");
+            assert!(document.contains(&row), "docs/reference/settings.md lacks {variable}");
         }
     }
 

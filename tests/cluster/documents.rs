@@ -4,14 +4,14 @@
 //!   sh           each command, in order, against a cluster of dev; one cluster for each document
 //!   sh host      on each host of a cluster, as a whole: three, to which others come. Their names stand
 //!                for ports and folders of this machine
-//!   sh found     in order, on the first of these hosts
+//!   sh admin     in order, on the workstation that administers these hosts
 //!   sh no-run    only read: the flags must be there. The line above the block says why:
 //!                <!-- no-run: REASON -->
 //!   python, js, bash    all of a document in this language together are one program, run like the
 //!                commands, but with one node dead
 //! ```
 //!
-//! And the page of metrics is compared with what a node exposes.
+//! The reference of metrics is generated here, from what a node exposes.
 //!
 //! `# -> TEXT, TEXT` after a command gives part of its output; `# -> TEXT` in a program (`// -> TEXT` in js) gives its
 //! output at that point. Other fences that name a language fail the test, so that no block goes unchecked.
@@ -26,6 +26,7 @@ use crate::dev::Dev;
 use crate::eventually;
 use crate::harness::{Cluster, SMALL, turn};
 use crate::process::{PROGRAM, free_base};
+use crate::reference::check_table;
 
 /// Commands that the documents show at least. Fewer means that they were not found.
 const COMMANDS_MIN: usize = 30;
@@ -35,7 +36,7 @@ const COMMANDS_MIN: usize = 30;
 enum Kind {
     Run,
     Host,
-    Found,
+    Admin,
     Read,
     Program(Language),
 }
@@ -75,8 +76,8 @@ struct Block {
 
 /// Returns all documents, from the root of the repository.
 fn documents() -> Vec<PathBuf> {
-    let mut found = vec!["README.md".into(), "CHANGELOG.md".into(), "jepsen/README.md".into()];
-    for folder in ["docs", "docs/benchmarks"] {
+    let mut found = vec!["README.md".into(), "CONTRIBUTING.md".into()];
+    for folder in ["docs", "docs/reference"] {
         let listed = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
         let names = listed.expect("it is there").map(|entry| entry.expect("a file").file_name());
         let names = names.map(|name| Path::new(folder).join(name));
@@ -103,7 +104,7 @@ fn blocks(document: &Path) -> Vec<Block> {
         let kind = match words {
             "sh" => Some(Kind::Run),
             "sh host" => Some(Kind::Host),
-            "sh found" => Some(Kind::Found),
+            "sh admin" => Some(Kind::Admin),
             "sh no-run" => Some(Kind::Read),
             "python" => Some(Kind::Program(Language::Python)),
             "js" => Some(Kind::Program(Language::JavaScript)),
@@ -117,7 +118,7 @@ fn blocks(document: &Path) -> Vec<Block> {
             assert_eq!(kind == Kind::Read, reason.is_some(), "{place}: a reason, or none");
             let commands = match kind {
                 Kind::Program(_) | Kind::Host => vec![inside.join("\n")],
-                Kind::Run | Kind::Found | Kind::Read => commands(&inside),
+                Kind::Run | Kind::Admin | Kind::Read => commands(&inside),
             };
             found.push(Block { place, kind, reason, commands });
         }
@@ -150,7 +151,7 @@ fn with_program(command: &str) -> String {
 
 /// Returns a command that names the program alone, and not where a build puts it.
 fn named(command: &str) -> String {
-    let builds = ["target/release/", "target/debug/"];
+    let builds = ["target/dist/", "target/release/", "target/debug/"];
     builds.iter().fold(command.to_owned(), |command, build| command.replace(build, ""))
 }
 
@@ -254,14 +255,18 @@ struct Hosts {
 
 impl Hosts {
     /// Prepares a script for a host. Its files are below its own folder, and each name of a host with
-    /// a port is an address here.
+    /// a port is a loopback address, which the certificates name too.
     fn script(&self, script: &str, host: usize) -> Command {
         let root = self.root.path().display();
         let mut script = script.replace("$(hostname -f)", &format!("db{host}.example"));
+        if let Some((before, names)) = script.split_once("steadfast certs ") {
+            let names = names.replace(".example", ".example,127.0.0.1");
+            script = format!("{before}steadfast certs {names}");
+        }
         for folder in ["/etc/steadfast", "/var/lib/steadfast"] {
             script = script.replace(folder, &format!("{root}/db{host}.example{folder}"));
         }
-        for (port, digit) in [(":7301", 0), (":7401", 1)] {
+        for (port, digit) in [(":7301", 0), (":7401", 1), (":7501", 2)] {
             let address =
                 |n: usize| format!("127.0.0.1:{}", usize::from(self.base) + 100 * digit + n);
             script = script.replace(&format!("0.0.0.0{port}"), &address(host));
@@ -269,13 +274,14 @@ impl Hosts {
                 script = script.replace(&format!("db{n}.example{port}"), &address(n));
             }
         }
-        // The folder of the first host stands for that of each.
+        // `scp -p FILE... root@HOST:FOLDER` copies to that host's folder of settings.
         let others = format!(
             "chown() {{ :; }}; systemctl() {{ :; }}\n\
-             scp() {{ cp \"$2\" \"{root}/${{3%%:*}}/etc/steadfast/\"; }}\n"
+             scp() {{ for to; do :; done; to=${{to#*@}}; shift\n\
+             while [ $# -gt 1 ]; do cp -p \"$1\" \"{root}/${{to%%:*}}/etc/steadfast/\"; shift; done; }}\n"
         );
         let mut command = Command::new("sh");
-        command.args(["-e", "-c", &format!("{others}{script}")]);
+        command.args(["-e", "-c", &format!("{others}{script}")]).current_dir(self.root.path());
         command
     }
 
@@ -305,7 +311,7 @@ impl Drop for Hosts {
 }
 
 #[test]
-fn documented_membership_commands_work() {
+fn production_setup_and_membership_pages_work() {
     let _turn = turn();
     let root = tempfile::tempdir().expect("a temporary directory");
     for host in 1..=5 {
@@ -317,17 +323,18 @@ fn documented_membership_commands_work() {
     }
     let mut hosts = Hosts { base: free_base(), root, setup: String::new(), nodes: Vec::new() };
     let mut exports = String::new();
-    for block in blocks(Path::new("docs/operate.md")) {
+    let pages = ["docs/operate.md", "docs/monitoring.md", "docs/membership.md"];
+    for block in pages.iter().flat_map(|page| blocks(Path::new(page))) {
         if block.kind == Kind::Host {
             hosts.setup = block.commands.concat();
             (1..=3).for_each(|host| hosts.set_up(host));
         }
-        for command in block.commands.iter().filter(|_| block.kind == Kind::Found) {
+        for command in block.commands.iter().filter(|_| block.kind == Kind::Admin) {
             if command.starts_with("export ") {
                 exports.push_str(&format!("{command}\n"));
                 continue;
             }
-            // "Set the host up as the first three", it says before that.
+            // The text says to start a node before adding it.
             let next = hosts.nodes.len() + 1;
             if command.starts_with("steadfast node") && command.contains(&format!("db{next}.")) {
                 hosts.set_up(next);
@@ -348,11 +355,10 @@ fn documented_membership_commands_work() {
     assert_eq!(hosts.nodes.len(), 5, "they were started");
 }
 
-/// What a node exposes, a row for each metric: name, kind, labels, help.
-fn metrics_table(exposed: &str) -> String {
-    let mut rows = String::new();
-    for (name, help) in exposed.lines().filter_map(|it| it.strip_prefix("# HELP ")?.split_once(' '))
-    {
+/// Returns a row for each exposed metric: name, kind, labels, help.
+fn metric_rows(exposed: &str) -> impl Iterator<Item = [String; 4]> {
+    let helps = exposed.lines().filter_map(|it| it.strip_prefix("# HELP ")?.split_once(' '));
+    helps.map(|(name, help)| {
         let kind = exposed.lines().find_map(|it| it.strip_prefix(&format!("# TYPE {name} ")));
         let kind = kind.expect("each has a type");
         let sample = exposed.lines().find(|it| it.starts_with(name)).expect("each has a sample");
@@ -360,29 +366,29 @@ fn metrics_table(exposed: &str) -> String {
         let labels = labels.map_or("", |(labels, _)| labels).split(',');
         let labels = labels.filter_map(|label| label.split_once('=').map(|(name, _)| name));
         let labels: Vec<_> = labels.filter(|label| *label != "le").collect();
-        let (labels, help) = (labels.join(", "), help.trim_end_matches('.'));
-        rows.push_str(&format!("| `{name}` | {kind} | {labels} | {help} |\n"));
-    }
-    rows
+        [format!("`{name}`"), kind.into(), labels.join(", "), help.trim_end_matches('.').into()]
+    })
 }
 
 #[test]
-fn the_document_has_every_metric_of_a_node() {
+fn the_reference_lists_every_metric() {
     let cluster = Cluster::found(SMALL);
     cluster.put(0, "k", b"v");
-    let exposed = cluster
-        .client(0)
-        .send("GET", "/metrics", &[("Accept", "text/plain")], b"")
-        .expect("an answer")
-        .text();
-    let table = metrics_table(&exposed);
-    assert!(table.contains("`steadfast_log_room_bytes` | gauge |"), "{table}");
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md");
-    let document = fs::read_to_string(document).expect("it is there");
-    assert!(document.contains(&table), "docs/metrics.md must have this table:\n{table}");
-    // The alerts only use metrics that exist.
-    let words = document.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
+    let json = [("Content-Type", "application/json")];
+    let set = cluster.client(0).send("PUT", "/v1/namespaces/n", &json, br#"{"prefix": "k"}"#);
+    assert_eq!(set.expect("a response").status, 200);
+    let exposed = eventually("the node reports the namespace", || {
+        let response = cluster.client(0).send("GET", "/metrics", &[("Accept", "text/plain")], b"");
+        Some(response.ok()?.text()).filter(|text| text.contains("\nsteadfast_namespace_keys{"))
+    });
+    let (namespaces, node): (Vec<_>, Vec<_>) =
+        metric_rows(&exposed).partition(|[name, ..]| name.starts_with("`steadfast_namespace_"));
+    check_table("metrics.md", "Node metrics", node);
+    check_table("metrics.md", "Namespaces", namespaces);
+    // The alerts and the advice use only metrics that exist.
+    let monitoring = include_str!("../../docs/monitoring.md");
+    let words = monitoring.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());
     for name in words.filter(|word| word.starts_with("steadfast_")) {
-        assert!(exposed.contains(name), "docs/metrics.md has {name}, and no node");
+        assert!(exposed.contains(name), "docs/monitoring.md has {name}, and no node");
     }
 }

@@ -67,6 +67,8 @@ mod peers;
 mod pressure;
 mod process;
 mod redis;
+#[path = "../../src/reference.rs"]
+mod reference;
 mod refused;
 mod segments;
 mod size;

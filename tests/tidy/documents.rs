@@ -3,6 +3,8 @@
 use super::bite::bites;
 use super::*;
 
+const MANUAL_WORDS_MAX: usize = 24_000;
+
 /// The links of a document to others and to itself: path from the root, and heading.
 fn linked(document: &Source) -> Vec<(String, &str)> {
     let folder = document.path.rsplit_once('/').map_or("", |(folder, _)| folder);
@@ -35,7 +37,7 @@ fn links(document: &Source, documents: &[Source], exists: impl Fn(&str) -> bool)
         .collect()
 }
 
-/// Whether a document has a heading, or a mark, that links find by this name.
+/// Whether a document has a heading that links find by this name.
 fn has_heading(document: &Source, name: &str) -> bool {
     let named = |heading: &str| -> String {
         let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
@@ -43,7 +45,6 @@ fn has_heading(document: &Source, name: &str) -> bool {
     };
     let mut headings = document.text.lines().filter(|line| line.starts_with('#'));
     headings.any(|heading| named(heading) == name)
-        || document.text.contains(&format!("<a id=\"{name}\"></a>"))
 }
 
 /// The pages of the book link only to each other. The published book has no other files, so they name those by path.
@@ -86,11 +87,24 @@ fn every_document_is_in_the_book() {
     check(paths.filter(lacks).map(|path| format!("docs/SUMMARY.md lacks {path}")));
 }
 
+/// The manual stays short enough to read. `docs/reference/` is for look-up, and does not count.
+#[test]
+fn the_manual_is_within_its_word_limit() {
+    let documents = sources(".md");
+    let manual = documents.iter().filter(|one| !one.path.starts_with("docs/reference/"));
+    let words: usize = manual.map(|one| one.text.split_whitespace().count()).sum();
+    assert!(words <= MANUAL_WORDS_MAX, "the manual has {words} words");
+}
+
 /// The image that `deploy/` and the manual name is of this release.
 #[test]
 fn images_are_of_this_release() {
-    let files =
-        ["deploy/Dockerfile", "deploy/compose.yaml", "deploy/kubernetes.yaml", "docs/operate.md"];
+    let files = [
+        "deploy/Dockerfile",
+        "deploy/compose.yaml",
+        "deploy/kubernetes.yaml",
+        "docs/kubernetes.md",
+    ];
     check(files.iter().flat_map(|path| {
         let text = read(&root().join(path)).text;
         let named: Vec<_> = text.split("steadfast:").skip(1).map(str::to_owned).collect();
@@ -103,9 +117,9 @@ fn images_are_of_this_release() {
 #[test]
 fn documents_bite() {
     let exists = |path: &str| path == "docs/http.md" || path == "docs/formats.md";
-    let http = [Source::new("docs/http.md", "# H\n## The `y`, of 2\n<a id=\"old\"></a>")];
+    let http = [Source::new("docs/http.md", "# H\n## The `y`, of 2")];
     let rule = |document: &Source| links(document, &http, exists);
-    let good = "[x](http.md#the-y-of-2), [y](../docs/http.md#old), [y](#z), [z](https://a.b)";
+    let good = "[x](http.md#the-y-of-2), [y](../docs/http.md#h), [y](#z), [z](https://a.b)";
     bites(rule, "docs/formats.md", "[x](no.md#y)", good);
     bites(rule, "docs/formats.md", "[x](http.md#the-x)", good);
     bites(book_links, "docs/formats.md", "[x](../README.md)", "[x](http.md), [y](#z)");

@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn each_is_about_a_code_that_there_is() {
-        let document = include_str!("../../../docs/troubleshooting.md");
+        let document = include_str!("../../../docs/reference/error-codes.md");
         for (code, _) in TYPED {
             assert!(document.contains(&format!("\n| `{code}` | ")), "there is no code {code}");
         }
