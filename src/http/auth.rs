@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use steadfast_cli::api::problem::{Problem, Retry};
+use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
 use steadfast_state::permissions::{Category, Need, Permission};
@@ -17,7 +17,7 @@ use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
 use super::connection::Caller;
-use super::problem::{forbidden, refused, unavailable};
+use super::problem::ErrorCode;
 use super::routes::{Handled, Route};
 use super::{App, body, mutates, outcome};
 use crate::access::audit::Actor;
@@ -64,25 +64,17 @@ pub(super) async fn log_in(
     }
     let Some((name, secret)) = credentials(header) else {
         app.gate.audit.refused(&Actor::unknown(source), "auth", route.map_or("none", |it| it.name));
-        return Err(unauthorized("this cluster requires a token, and none was sent"));
+        let detail = "this cluster requires a token, and none was sent";
+        return Err(ErrorCode::Unauthorized.with_detail(detail));
     };
     *caller.last_login.lock() = None;
     let login = Box::pin(app.gate.log_in(&app.node, source, name.as_deref(), &secret)).await;
     let login = Arc::new(login.map_err(|error| match error {
-        LoginError::Wrong => unauthorized(&error.to_string()),
-        LoginError::Throttled => {
-            let hint =
-                "wait and retry; the audit log shows the failed logins. Tokens are not throttled";
-            let problem =
-                refused(429, "too-many-logins", "Too many logins", error.to_string(), hint);
-            Box::new(Problem { retry: Retry::Safe, ..*problem })
+        LoginError::Wrong => ErrorCode::Unauthorized.with_detail(error.to_string()),
+        LoginError::Throttled => ErrorCode::TooManyLogins.with_detail(error.to_string()),
+        LoginError::NotReady(_) => {
+            ErrorCode::NotReady.with_hint(error.to_string(), "retry, or use another node")
         }
-        LoginError::NotReady(_) => unavailable(
-            "not-ready",
-            "This node is not ready",
-            error.to_string(),
-            "retry, or use another node",
-        ),
     })?);
     *caller.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
     Ok(Some(login))
@@ -103,14 +95,6 @@ fn credentials(header: &[u8]) -> Option<(Option<Vec<u8>>, Vec<u8>)> {
         .unwrap_or_else(|it| it.as_bytes().iter().copied().map(char::from).collect());
     let (name, secret) = pair.split_once(':')?;
     Some((Some(name.into()), secret.into()))
-}
-
-fn unauthorized(detail: &str) -> Box<Problem> {
-    let hint = "send the header `Authorization: Bearer TOKEN`, or a user name and password as with \
-                `curl -u NAME`; commands take --token-file FILE or STEADFAST_TOKEN_FILE. Clients \
-                drop credentials when redirected to another node: curl needs --location-trusted \
-                instead of -L";
-    refused(401, "unauthorized", "Authentication required", detail, hint)
 }
 
 /// Adds a Basic challenge to a 401 once users exist: some clients send passwords only when challenged.
@@ -134,9 +118,8 @@ pub(super) async fn administer(
     let permission = Permission::new(route.name, Category::Admin, Need::Admin);
     let permit = || match login.node.permit(|rights| rights.check(&permission, [])) {
         Ok(_) => Ok(()),
-        Err(_) => {
-            Err(forbidden(format!("{} {} requires an administrator", route.method, route.path)))
-        }
+        Err(_) => Err(ErrorCode::Forbidden
+            .with_detail(format!("{} {} requires an administrator", route.method, route.path))),
     };
     permit()?;
     if !mutates(request.method()) {
@@ -174,9 +157,7 @@ pub(super) fn check_plain(tls: Option<&Tls>) -> Result<(), Box<Problem>> {
         return Ok(());
     }
     let detail = "this node accepts only HTTPS; this request was sent unencrypted";
-    let hint = "use https://, and trust the nodes' CA: commands take --ca FILE or STEADFAST_CA, \
-                and curl takes --cacert FILE";
-    Err(refused(400, "tls-required", "TLS required", detail, hint))
+    Err(ErrorCode::TlsRequired.with_detail(detail))
 }
 
 /// Set by the browser; pages cannot forge it.
@@ -195,9 +176,7 @@ pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Box<Problem>> {
         return Ok(());
     }
     let detail = format!("writes from the origin {origin:?} are not allowed");
-    let hint =
-        "send it from a program, or from the same origin; a proxy must preserve the Host header";
-    Err(refused(403, "foreign-origin", "Cross-origin request refused", detail, hint))
+    Err(ErrorCode::ForeignOrigin.with_detail(detail))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use steadfast_cli::api::problem::Problem;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::problem::{ENCODED, refused};
+use super::problem::ErrorCode;
 
 /// Longest body of a request that needs none.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
@@ -139,7 +139,7 @@ pub(super) fn check_json(headers: &HeaderMap, example: &str) -> Result<(), Box<P
         return Ok(());
     }
     let detail = format!("the Content-Type is {media:?}, not application/json");
-    Err(refused(415, "not-json", "The body must be JSON", detail, example))
+    Err(ErrorCode::NotJson.with_hint(detail, example))
 }
 
 /// Returns the media type without its parameters.
@@ -155,18 +155,15 @@ pub(super) fn parse_json<T: DeserializeOwned>(
 ) -> Result<T, Box<Problem>> {
     // Derived deserializers also accept arrays for structs.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
-        return Err(unreadable("the body is not a JSON object", example));
+        return Err(ErrorCode::BadJson.with_hint("the body is not a JSON object", example));
     }
     parse(body, example)
 }
 
 /// Parses a JSON body. Errors include line and column.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
-    serde_json::from_slice(body).map_err(|error| unreadable(error.to_string(), example))
-}
-
-fn unreadable(detail: impl Into<String>, example: &str) -> Box<Problem> {
-    refused(400, "bad-json", "The body cannot be read", detail, example)
+    serde_json::from_slice(body)
+        .map_err(|error| ErrorCode::BadJson.with_hint(error.to_string(), example))
 }
 
 /// Takes the body of a request that needs none: nothing, or an empty object.
@@ -188,7 +185,9 @@ pub(super) async fn read_nothing(
 fn check_nothing(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
     match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body) {
         Ok(asked) if asked.is_empty() => Ok(()),
-        Ok(_) | Err(_) => Err(unreadable("this request takes no fields in its body", example)),
+        Ok(_) | Err(_) => {
+            Err(ErrorCode::BadJson.with_hint("this request takes no fields in its body", example))
+        }
     }
 }
 
@@ -204,9 +203,7 @@ pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
         |value: &HeaderValue| value.as_bytes().split(|byte| *byte == b',').all(is_plain);
     let Some(encoded) = codings.find(|value| !all_plain(value)) else { return Ok(()) };
     let detail = format!("Content-Encoding: {encoded:?} would be lost");
-    let hint = "send the body unencoded; to store encoded bytes, omit Content-Encoding and decode \
-                them yourself";
-    Err(refused(415, ENCODED, "The body is encoded", detail, hint))
+    Err(ErrorCode::EncodedBody.with_detail(detail))
 }
 
 /// Rejects a body by its headers, as encoded or too long, so a client that waits for `100 Continue`
@@ -256,30 +253,18 @@ async fn collect(mut body: Body, bytes_max: usize) -> Result<Bytes, Box<Problem>
 
 /// The error for a truncated body.
 pub(super) fn incomplete(error: &dyn std::fmt::Display) -> Box<Problem> {
-    refused(
-        400,
-        "body-incomplete",
-        "The body is incomplete",
-        format!("the connection broke or the body's framing is invalid: {error}"),
-        "send the whole body",
-    )
+    let detail = format!("the connection broke or the body's framing is invalid: {error}");
+    ErrorCode::BodyIncomplete.with_detail(detail)
 }
 
 /// The error for a body that timed out.
 pub(super) fn late() -> Box<Problem> {
-    refused(
-        408,
-        "body-timeout",
-        "The body timed out",
-        "the request timed out before its body arrived",
-        "send it faster, or raise the timeout with timeout=30s",
-    )
+    ErrorCode::BodyTimeout.with_detail("the request timed out before its body arrived")
 }
 
 fn too_large(bytes_max: usize) -> Box<Problem> {
     let detail = format!("the body has more than {bytes_max} bytes");
-    let hint = "split it; the limit is the same on every node";
-    refused(413, "too-large", "The body is too large", detail, hint)
+    ErrorCode::TooLarge.with_detail(detail)
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use steadfast_codec::limits;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::problem::unavailable;
+use super::problem::ErrorCode;
 use super::routes::Handled;
 use super::upload;
 use crate::memory::Memory;
@@ -294,7 +294,7 @@ impl Capacity {
         let _first = Box::pin(timeout_at(deadline, waiting)).await.map_err(|_elapsed| {
             let detail = "the memory for large responses is used up".to_owned();
             let hint = "wait and retry, set a longer timeout, or raise memory_limit";
-            unavailable("overloaded", "The node is overloaded", detail, hint)
+            ErrorCode::Overloaded.with_hint(detail, hint)
         })?;
         Box::pin(read()).await
     }
@@ -452,7 +452,7 @@ fn connections_max(files: Option<u64>) -> u32 {
 pub(super) fn taken() -> Box<Problem> {
     let detail = "this node is at its connection limit".to_owned();
     let hint = "wait and retry, or use fewer connections; probes and /v1/cluster still work";
-    unavailable("overloaded", "The node is overloaded", detail, hint)
+    ErrorCode::Overloaded.with_hint(detail, hint)
 }
 
 fn micros(time: Duration) -> u64 {

@@ -5,7 +5,7 @@ use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, Uri};
 use steadfast_cli::api::problem::Problem;
 
-use super::problem::refused;
+use super::problem::ErrorCode;
 
 /// Longest target, path and query. Several of the longest keys fit, percent-encoded.
 pub(super) const TARGET_BYTES_MAX: usize = 16 << 10;
@@ -20,8 +20,7 @@ pub(super) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Box<Problem>> 
         uri.path_and_query().map_or(0, |target: &PathAndQuery| target.as_str().len());
     if TARGET_BYTES_MAX < target_bytes {
         let detail = format!("the target has {target_bytes} bytes, more than {TARGET_BYTES_MAX}");
-        let hint = "a key has at most 1024 bytes; send many keys in a body";
-        return Err(refused(414, "target-too-long", "The target is too long", detail, hint));
+        return Err(ErrorCode::TargetTooLong.with_detail(detail));
     }
     let header_bytes: usize =
         headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
@@ -31,8 +30,7 @@ pub(super) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Box<Problem>> 
              and {HEAD_BYTES_MAX} bytes",
             headers.len()
         );
-        let hint = "send fewer headers; cookies are not used";
-        return Err(refused(431, "head-too-large", "The headers are too large", detail, hint));
+        return Err(ErrorCode::HeadTooLarge.with_detail(detail));
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 use super::capacity::Capacity;
 use super::connection::Caller;
-use super::problem::{RequestKind, refused, request_error};
+use super::problem::{ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, control, kv, ops};
@@ -106,7 +106,7 @@ pub(super) fn require_forwarding(headers: &HeaderMap) -> Result<(), Box<Problem>
     }
     let detail = "its keys span many shards, each with its own leader";
     let hint = "use proxy, or omit it";
-    Err(refused(400, "bad-route", "Invalid route", detail, hint))
+    Err(ErrorCode::BadRoute.with_hint(detail, hint))
 }
 
 /// Reads bytes that are given as text or as base64url.
@@ -157,11 +157,11 @@ fn limit(text: &str) -> Result<u32, Box<Problem>> {
 
 fn contradictory(what: &str) -> Box<Problem> {
     let detail = format!("{what} contradict each other");
-    refused(400, "repeated-parameter", "Contradictory request", detail, "send one of them")
+    ErrorCode::RepeatedParameter.with_hint(detail, "send one of them")
 }
 
 pub(super) fn bad_parameter(detail: String, hint: &str) -> Box<Problem> {
-    refused(400, "bad-parameter", "Invalid parameter", detail, hint)
+    ErrorCode::BadParameter.with_hint(detail, hint)
 }
 
 /// Renders a page, up to this many bytes, or one key.
@@ -227,10 +227,7 @@ impl Cursor {
 
     /// Reads what [`Cursor::to_text`] wrote for this cluster.
     pub(in crate::http) fn parse(text: &str, cluster: ClusterId) -> Result<Self, Box<Problem>> {
-        let refuse = |detail: &str| {
-            let hint = "send the previous page's cursor unchanged, or start again without one";
-            refused(400, "bad-cursor", "Invalid cursor", detail, hint)
-        };
+        let refuse = |detail: &str| ErrorCode::BadCursor.with_detail(detail);
         let malformed = || refuse("it is not a cursor of this version");
         let mut bytes = Bytes::from(from_key64(text.as_bytes()).ok_or_else(malformed)?);
         if bytes.len() < 17 || bytes.get_u8() != VERSION {

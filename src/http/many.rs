@@ -19,7 +19,7 @@ use steadfast_cli::api::many::{
 };
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{DeleteResult, GetResult, IncrResult, OpResult, PutResult};
-use steadfast_cli::api::problem::{Outcome, Problem, Retry, code};
+use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot, TtlMs};
 use steadfast_raft::node::api::{
@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use super::capacity::Share;
 use super::connection::Caller;
 use super::ops::{self, ParsedOp};
-use super::problem::{self, RequestKind, refused, request_error};
+use super::problem::{self, ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, auth, body, control, kv};
@@ -107,7 +107,7 @@ fn parse(uri: &Uri, headers: &HeaderMap, kind: Kind) -> Result<Parameters, Box<P
     if route == Route::Redirect {
         let detail = "the keys may have different leaders, so a redirect is not possible";
         let hint = "use proxy or local, or omit it";
-        return Err(refused(400, "bad-route", "Invalid route", detail, hint));
+        return Err(ErrorCode::BadRoute.with_hint(detail, hint));
     }
     let (known, default): (&[Name], _) = match kind {
         Kind::Mget => {
@@ -130,7 +130,7 @@ fn keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
         MgetRequest { keys: None, keys64: Some(keys) } => (keys, false),
         MgetRequest { .. } => {
             let detail = "it must have either keys or keys64";
-            return Err(refused(400, "bad-json", "No keys given", detail, MGET_EXAMPLE));
+            return Err(ErrorCode::BadJson.with_title("No keys given", detail, MGET_EXAMPLE));
         }
     };
     check_count(names.len(), MGET_EXAMPLE)?;
@@ -156,7 +156,7 @@ fn check_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
         return Ok(());
     }
     let detail = format!("it has {count} items; 1 to {max} are allowed");
-    Err(refused(422, "too-many-items", "The number of items is out of range", detail, example))
+    Err(ErrorCode::TooManyItems.with_hint(detail, example))
 }
 
 /// Executes all items, those of one slot in order.
@@ -273,7 +273,7 @@ fn of_read(read: &ReadAnswer, values: &Values) -> Item {
 fn full(values: &Values) -> Item {
     values.end();
     let detail = "the response reached its size limit; request this key again";
-    failed_item(503, "response-full", detail, Retry::Safe)
+    of_problem(&ErrorCode::ResponseFull.with_detail(detail))
 }
 
 fn of_write(written: &WriteAnswer, ends_in_ms: Option<u64>) -> Item {
@@ -306,7 +306,7 @@ fn of_write(written: &WriteAnswer, ends_in_ms: Option<u64>) -> Item {
                 Some(current) => format!("the key has revision {current}"),
                 None => "there is no such key".to_owned(),
             };
-            let mut item = failed_item(412, code::PRECONDITION_FAILED, &detail, Retry::Never);
+            let mut item = of_problem(&ErrorCode::PreconditionFailed.with_detail(detail));
             if let Some(problem) = &mut item.problem {
                 problem.current = current.map(|revision| Exact(revision.0));
             }
@@ -323,15 +323,13 @@ fn unanswered(error: &RequestError, wanted: RequestKind, node: &Node) -> Item {
 }
 
 fn of_problem(problem: &Problem) -> Item {
-    let mut item = failed_item(problem.status, &problem.code, &problem.detail, problem.retry);
-    if let Some(item) = &mut item.problem {
-        item.expires_in_ms = problem.expires_in_ms;
-    }
-    let outcome = match problem.outcome {
+    let Problem { code, detail, status, outcome, retry, expires_in_ms, .. } = problem.clone();
+    let outcome = match outcome {
         Outcome::NotApplied => ItemOutcome::NotApplied,
         Outcome::Unknown => ItemOutcome::Unknown,
     };
-    Item { outcome, ..item }
+    let problem = Some(ItemProblem { code, detail, retry, current: None, expires_in_ms });
+    Item { status, outcome, applied: None, shard: None, result: None, problem }
 }
 
 fn applied(status: u16, facts: &Facts, result: OpResult) -> Item {
@@ -342,18 +340,6 @@ fn applied(status: u16, facts: &Facts, result: OpResult) -> Item {
         shard: Some(facts.shard.0),
         result: Some(result),
         problem: None,
-    }
-}
-
-fn failed_item(status: u16, code: &str, detail: &str, retry: Retry) -> Item {
-    let (code, detail) = (code.to_owned(), detail.to_owned());
-    Item {
-        status,
-        outcome: ItemOutcome::NotApplied,
-        applied: None,
-        shard: None,
-        result: None,
-        problem: Some(ItemProblem { code, detail, retry, current: None, expires_in_ms: None }),
     }
 }
 

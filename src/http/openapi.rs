@@ -22,7 +22,7 @@ use steadfast_codec::limits;
 
 use super::events::EVENT_STREAM;
 use super::metrics::Format;
-use super::problem::codes::CODES;
+use super::problem::ErrorCode;
 use super::routes::{Answer, Body, ROUTES, Route};
 
 /// The document, rendered once.
@@ -140,8 +140,10 @@ fn statuses(route: &Route) -> BTreeSet<u16> {
 
 /// Describes the problems of a status, with their codes.
 fn refusal(status: u16, problem: &Value) -> Value {
-    let codes = CODES.iter().filter(|code| code.statuses.contains(&status));
-    let codes = codes.map(|code| format!("- `{}`: {}", code.name, code.means)).collect::<Vec<_>>();
+    let codes = ErrorCode::ALL.iter().map(|code| code.spec());
+    let codes = codes.filter(|code| code.statuses.contains(&status));
+    let codes =
+        codes.map(|code| format!("- `{}`: {}", code.name, code.meaning)).collect::<Vec<_>>();
     json!({
         "description": format!("`code` says why:\n\n{}", codes.join("\n")),
         "headers": problem_headers(status),

@@ -14,7 +14,7 @@ use steadfast_state::entry::Condition;
 use steadfast_state::entry::increment::Increment;
 
 use super::kv;
-use super::problem::refused;
+use super::problem::ErrorCode;
 
 /// A parsed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ pub(super) fn key(
 ) -> Result<Key, Box<Problem>> {
     let refuse = |detail: String| {
         let hint = "send \"key\": \"cart/42\", or \"key64\" with its base64url";
-        refused(400, "bad-key", "Invalid key", format!("{place}: {detail}"), hint)
+        ErrorCode::BadKey.with_hint(format!("{place}: {detail}"), hint)
     };
     let bytes = bytes(text, base64, "key").map_err(refuse)?;
     Key::try_from(bytes).map_err(|error| refuse(error.to_string()))
@@ -113,12 +113,13 @@ pub(super) fn value(
     base64: Option<String>,
     place: &str,
 ) -> Result<Value, Box<Problem>> {
-    let refuse = |status, code, detail: String| {
+    let refuse = |code: ErrorCode, detail: String| {
         let hint = "send \"value\": \"text\", or \"value64\" with its base64url";
-        refused(status, code, "Invalid value", format!("{place}: {detail}"), hint)
+        code.with_title("Invalid value", format!("{place}: {detail}"), hint)
     };
-    let bytes = bytes(text, base64, "value").map_err(|detail| refuse(400, "bad-value", detail))?;
-    Value::try_from(bytes).map_err(|error| refuse(413, "too-large", error.to_string()))
+    let bytes =
+        bytes(text, base64, "value").map_err(|detail| refuse(ErrorCode::BadValue, detail))?;
+    Value::try_from(bytes).map_err(|error| refuse(ErrorCode::TooLarge, error.to_string()))
 }
 
 /// Reads the field `name`, which is given as text or as base64url.
@@ -154,7 +155,7 @@ fn precondition(must: Option<&Must>, place: &str) -> Result<Condition, Box<Probl
 
 /// Rejects a condition.
 pub(super) fn bad_condition(detail: String, hint: &str) -> Box<Problem> {
-    refused(400, "bad-condition", "Invalid condition", detail, hint)
+    ErrorCode::BadCondition.with_hint(detail, hint)
 }
 
 /// Returns how many bytes a value takes in JSON, as [`found`] shows it.

@@ -7,13 +7,13 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
-use steadfast_cli::api::problem::{Problem, Retry, code};
+use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::call::{PrefixDeleted, PrefixError};
 use tokio::time::Instant;
 
 use super::connection::Caller;
-use super::problem::{RequestKind, forbidden, refused, request_error, unfinished};
+use super::problem::{ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, auth, body, control, list, ops, outcome};
@@ -44,7 +44,9 @@ async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
     body::check_length(&head.headers, BODY_BYTES_MAX)?;
     let prefix = parse(&body::read(body, BODY_BYTES_MAX, deadline).await?)?;
     // Checked first, so that a denial is logged only as one: those lines are rate-limited.
-    app.node.permit_delete_prefix(&prefix).map_err(|denied| forbidden(denied.to_string()))?;
+    app.node
+        .permit_delete_prefix(&prefix)
+        .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
 
     let default = || Login::of_default(&app.node, caller.client.address).into();
     let login = app.login.clone().unwrap_or_else(default);
@@ -67,7 +69,7 @@ async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
 /// Reads the prefix from a body.
 fn parse(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
     let DeletePrefixRequest { prefix, prefix64 } = body::parse_json(bytes, EXAMPLE)?;
-    let refuse = |detail: String| refused(400, "bad-key", "Invalid prefix", detail, EXAMPLE);
+    let refuse = |detail: String| ErrorCode::BadKey.with_title("Invalid prefix", detail, EXAMPLE);
     let prefix = ops::bytes(prefix, prefix64, "prefix").map_err(refuse)?;
     match prefix.len() {
         0 => Err(refuse("it is empty; to delete all keys, use FLUSHALL on the Redis port".into())),
@@ -88,8 +90,7 @@ fn failure(app: &App, error: &PrefixError) -> Box<Problem> {
         PrefixError::Interrupted(error) => {
             let title = "Some keys may have been deleted";
             let hint = "the same request deletes the rest, including keys written since";
-            let problem = unfinished(code::OUTCOME_UNKNOWN, title, error.to_string(), hint);
-            Box::new(Problem { retry: Retry::Never, ..*problem })
+            ErrorCode::OutcomeUnknown.with_title(title, error.to_string(), hint)
         }
     }
 }

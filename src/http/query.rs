@@ -9,7 +9,7 @@ use steadfast_cli::api::key::percent_decode;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 
-use super::problem::refused;
+use super::problem::ErrorCode;
 
 /// A parameter that some route knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,13 +121,7 @@ impl<'a> Query<'a> {
             if !is_list && found.iter().any(|(other, _)| *other == name) {
                 let detail = format!("the parameter {} is given twice", name.as_str());
                 let hint = "send it once";
-                return Err(refused(
-                    400,
-                    "repeated-parameter",
-                    "Contradictory request",
-                    detail,
-                    hint,
-                ));
+                return Err(ErrorCode::RepeatedParameter.with_hint(detail, hint));
             }
             found.push((name, text(value)?));
         }
@@ -147,10 +141,7 @@ impl<'a> Query<'a> {
     /// Returns how long the request may take.
     pub(super) fn timeout(&self, default: Duration) -> Result<Duration, Box<Problem>> {
         let Some(text) = self.get(Name::Timeout) else { return Ok(default) };
-        let refuse = |detail: String| {
-            let hint = "timeout=500ms, up to timeout=30s";
-            refused(400, "bad-timeout", "Invalid timeout", detail, hint)
-        };
+        let refuse = |detail: String| ErrorCode::BadTimeout.with_detail(detail);
         let timeout = duration::parse_ms(text).map_err(|error| refuse(error.to_string()))?;
         let timeout = Duration::from_millis(timeout);
         if timeout.is_zero() || limits::TIMEOUT_MAX < timeout {
@@ -177,7 +168,7 @@ fn known_name(raw: &str, known: &[Name]) -> Result<Name, Box<Problem>> {
             known => format!("this request takes {}", known.join(", ")),
         };
         let detail = format!("unknown parameter {name:?}");
-        refused(400, "unknown-parameter", "Unknown parameter", detail, hint)
+        ErrorCode::UnknownParameter.with_hint(detail, hint)
     })
 }
 
@@ -194,15 +185,14 @@ fn text(raw: &str) -> Result<Cow<'_, str>, Box<Problem>> {
     };
     text.ok_or_else(|| {
         let detail = format!("{raw:?} in the query is not UTF-8");
-        refused(400, "bad-parameter", "The query cannot be read", detail, "send UTF-8")
+        ErrorCode::BadParameter.with_title("The query cannot be read", detail, "send UTF-8")
     })
 }
 
 /// Reports that a `%` is not followed by two hexadecimal digits.
 pub(super) fn bad_escape(raw: &str) -> Box<Problem> {
     let detail = format!("{raw:?} has a % that is not followed by two hexadecimal digits");
-    let hint = "write a % itself as %25";
-    refused(400, "bad-percent-encoding", "The percent-encoding is malformed", detail, hint)
+    ErrorCode::BadPercentEncoding.with_detail(detail)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use steadfast_codec::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::capacity::Capacity;
-use super::problem::{refused, unavailable};
+use super::problem::ErrorCode;
 use super::routes::{self, Route};
 use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
 
@@ -107,14 +107,18 @@ impl Upload {
             let detail = format!("the body has more than {VALUES_MAX} JSON values");
             let hint = "split it; GET /v1/limits has the limits";
             return Err(match self.route {
-                "command" => refused(400, "bad-command", "The command is too long", detail, hint),
-                _ => refused(422, "too-many-items", "The body has too many items", detail, hint),
+                "command" => {
+                    ErrorCode::BadCommand.with_title("The command is too long", detail, hint)
+                }
+                _ => {
+                    ErrorCode::TooManyItems.with_title("The body has too many items", detail, hint)
+                }
             });
         }
         if progress.is_waiting {
             let detail = "the memory for large requests is used up".to_owned();
             let hint = "wait and retry, send fewer large values at once, or raise memory_limit";
-            return Err(unavailable("overloaded", "The node is overloaded", detail, hint));
+            return Err(ErrorCode::Overloaded.with_hint(detail, hint));
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use steadfast_state::entry::eviction::{NoPolicy, Policy};
 
 use super::{json, setting};
 use crate::http::connection::Caller;
-use crate::http::problem::{RequestKind, refused, request_error};
+use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, auth};
@@ -68,7 +68,7 @@ fn parse(uri: &Uri) -> Result<(Rank, usize), Box<Problem>> {
     let query = Query::parse(uri, &[Name::By, Name::Limit])?;
     let refuse = |detail: String| {
         let hint = "GET /v1/cache/keys?by=bytes&limit=20, or by=uses";
-        refused(400, "bad-parameter", "Invalid key ranking", detail, hint)
+        ErrorCode::BadParameter.with_title("Invalid key ranking", detail, hint)
     };
     let rank = match query.get(Name::By) {
         None | Some("bytes") => Rank::Bytes,
@@ -105,9 +105,8 @@ pub(in crate::http) fn set_eviction<'a>(
 }
 
 fn parse_policy(name: &str) -> Result<Policy, Box<Problem>> {
-    name.parse().map_err(|error: NoPolicy| {
-        refused(400, "bad-policy", "There is no such policy", error.to_string(), EXAMPLE)
-    })
+    name.parse()
+        .map_err(|error: NoPolicy| ErrorCode::BadPolicy.with_hint(error.to_string(), EXAMPLE))
 }
 
 fn policy_response(policy: Policy) -> Response {

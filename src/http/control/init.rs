@@ -11,7 +11,7 @@ use steadfast_raft::node::api::InitRequest;
 use steadfast_raft::sys::net::Address;
 
 use crate::http::body;
-use crate::http::problem::refused;
+use crate::http::problem::ErrorCode;
 
 /// Longest body: a hundred long addresses.
 pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
@@ -30,7 +30,7 @@ pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Box<Problem>> {
 /// Reads the body.
 pub(super) fn parse(bytes: &[u8]) -> Result<InitRequest, Box<Problem>> {
     let wire: Wire = body::parse_json(bytes, EXAMPLE)?;
-    let refuse = |detail: String| refused(400, "bad-init", "Invalid node list", detail, NAME_EACH);
+    let refuse = |detail: String| ErrorCode::BadInit.with_hint(detail, NAME_EACH);
     if wire.nodes.is_empty() || limits::NODES_MAX < wire.nodes.len() {
         let detail = format!(
             "{} nodes are listed; a new cluster needs 1, or 3 to {}",

@@ -19,7 +19,7 @@ use steadfast_cli::api::membership::{
     Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan,
     PlannedChange, REASON_BYTES_MAX, State, Unsafe,
 };
-use steadfast_cli::api::problem::{Problem, code};
+use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Epoch, NodeId, OperationId};
 use steadfast_raft::cluster::membership::changes::{self, ChangeError, ChangeRequest};
@@ -30,10 +30,10 @@ use steadfast_raft::sys::net::Address;
 use steadfast_state::entry::membership::Request as Requested;
 use tokio::time::Instant;
 
-use super::{init, json, no_parameters, no_such_node};
+use super::{init, json, no_parameters};
 use crate::http::connection::Caller;
 use crate::http::list::{bad_parameter, flag};
-use crate::http::problem::{extended, no_cluster, refused, unavailable, unfinished};
+use crate::http::problem::{ErrorCode, extended, no_cluster};
 use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, auth, body};
@@ -129,7 +129,9 @@ pub(in crate::http) fn operation<'a>(
         require_member(&app.node)?;
         let id = request.uri().path().rsplit('/').next().unwrap_or_default();
         let known = number(id).and_then(|id| app.node.progress(OperationId(id)));
-        let known = known.ok_or_else(|| no_such_operation(id))?;
+        let known = known.ok_or_else(|| {
+            ErrorCode::NoSuchOperation.with_detail(format!("this node knows of no operation {id}"))
+        })?;
         Ok(json(StatusCode::OK, &of_operation(&known)))
     })
 }
@@ -239,9 +241,8 @@ fn parse_join(bytes: &[u8]) -> Result<ChangeRequest, Box<Problem>> {
     let JoinRequest { peer, replaces } = body::parse_json(bytes, JOIN_EXAMPLE)?;
     if !init::is_address(&peer) {
         let detail = format!("{peer:?} is not a usable HOST:PORT");
-        let title = "The new node's address cannot be used";
         let hint = "send its --advertise-peer address";
-        return Err(refused(400, "bad-address", title, detail, hint));
+        return Err(ErrorCode::BadAddress.with_hint(detail, hint));
     }
     let peer = Address(peer);
     Ok(match replaces {
@@ -254,19 +255,12 @@ fn parse_join(bytes: &[u8]) -> Result<ChangeRequest, Box<Problem>> {
 fn node_in(path: &str) -> Result<NodeId, Box<Problem>> {
     let id = path.split('/').nth(4).unwrap_or_default();
     let known = number(id).and_then(|id| u32::try_from(id).ok()).map(NodeId);
-    known.ok_or_else(|| no_such_node(&format!("{id:?} is not a node ID")))
+    known.ok_or_else(|| ErrorCode::NoSuchNode.with_detail(format!("{id:?} is not a node ID")))
 }
 
 /// Reads digits, and nothing else.
 fn number(text: &str) -> Option<u64> {
     text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
-}
-
-fn no_such_operation(id: &str) -> Box<Problem> {
-    let detail = format!("this node knows of no operation {id}");
-    let hint = "see `steadfast cluster history`: old operations are dropped, and a new one may not \
-                have reached every node yet";
-    refused(404, code::NO_SUCH_OPERATION, "There is no such operation", detail, hint)
 }
 
 /// Converts a plan to its wire type.
@@ -368,44 +362,19 @@ fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
     let detail = error.to_string();
     match error {
         ChangeError::NoCluster => no_cluster(),
-        ChangeError::NoNode { .. } => no_such_node(&detail),
+        ChangeError::NoNode { .. } => ErrorCode::NoSuchNode.with_detail(detail),
         ChangeError::ClientPort(address) => {
-            let title = "The new node's address cannot be used";
-            refused(400, "bad-address", title, detail, peer_port(address, asked))
+            ErrorCode::BadAddress.with_hint(detail, peer_port(address, asked))
         }
         ChangeError::Already(_) | ChangeError::Conflict(_) => {
-            let hint = "see `steadfast cluster status` and `steadfast cluster history`";
-            refused(
-                409,
-                "change-conflict",
-                "The change conflicts with the cluster's state",
-                detail,
-                hint,
-            )
+            ErrorCode::ChangeConflict.with_detail(detail)
         }
         ChangeError::Unsafe(plan) => {
-            let title = "The change is unsafe";
-            refused(409, code::UNSAFE_CHANGE, title, detail, alternative(plan, asked))
+            ErrorCode::UnsafeChange.with_hint(detail, alternative(plan, asked))
         }
-        ChangeError::Outdated { .. } => refused(
-            412,
-            code::PLAN_OUTDATED,
-            "The cluster has changed since the plan was made",
-            detail,
-            "request a new plan and review it",
-        ),
-        ChangeError::Unavailable(_) => unavailable(
-            "change-unavailable",
-            "The change was not started",
-            detail,
-            "check that the nodes are running and can reach each other, then retry",
-        ),
-        ChangeError::Unknown(_) => unfinished(
-            "change-unfinished",
-            "The change may have started",
-            detail,
-            "see `steadfast cluster history`; retrying is safe",
-        ),
+        ChangeError::Outdated { .. } => ErrorCode::PlanOutdated.with_detail(detail),
+        ChangeError::Unavailable(_) => ErrorCode::ChangeUnavailable.with_detail(detail),
+        ChangeError::Unknown(_) => ErrorCode::ChangeUnfinished.with_detail(detail),
     }
 }
 

@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use steadfast_cli::api::cluster::Version;
 use steadfast_cli::api::limits::Limits;
-use steadfast_cli::api::problem::{Problem, code};
+use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::{many, txn};
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::connection::Caller;
 use super::metrics::{Format, ProcessGauges};
-use super::problem::{init_error, refused, response, unready};
+use super::problem::{ErrorCode, init_error, response};
 use super::query::{Name, Query};
 use super::routes::{self, Handled};
 use super::{App, auth, body, head, listener, text};
@@ -46,7 +46,10 @@ pub(super) fn livez(_: &App) -> Handled {
 
 /// Readiness probe.
 pub(super) fn readyz(app: &App) -> Handled {
-    let ready = app.node.unready().map_or_else(|| text("ready\n"), |why| response(&unready(why)));
+    let ready = app
+        .node
+        .unready()
+        .map_or_else(|| text("ready\n"), |why| response(&ErrorCode::NotReady.with_detail(why)));
     Ok(probed("/readyz", ready))
 }
 
@@ -112,7 +115,8 @@ pub(super) fn hash<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFutu
         no_parameters(request.uri())?;
         let shard = shard_in(request.uri().path())?;
         let hash = app.node.hash(shard).await.ok_or_else(|| {
-            no_such_shard(&format!("this node has no replica of shard {}", shard.0))
+            ErrorCode::NoSuchShard
+                .with_detail(format!("this node has no replica of shard {}", shard.0))
         })?;
         Ok(json(StatusCode::OK, &view::of_hash(hash)))
     })
@@ -157,21 +161,9 @@ async fn bootstrap(node: &Node, request: Request) -> Handled {
 fn shard_in(path: &str) -> Result<ShardId, Box<Problem>> {
     let id = path.split('/').nth(3).unwrap_or("");
     let number = id.parse().ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()));
-    number.map(ShardId).ok_or_else(|| no_such_shard(&format!("{id:?} is not a shard ID")))
-}
-
-fn no_such_shard(detail: &str) -> Box<Problem> {
-    refused(404, "no-such-shard", "There is no such shard here", detail, "see GET /v1/cluster")
-}
-
-fn no_such_node(detail: &str) -> Box<Problem> {
-    refused(
-        404,
-        code::NO_SUCH_NODE,
-        "There is no such node",
-        detail,
-        "see `steadfast cluster status`",
-    )
+    number
+        .map(ShardId)
+        .ok_or_else(|| ErrorCode::NoSuchShard.with_detail(format!("{id:?} is not a shard ID")))
 }
 
 fn no_parameters(uri: &Uri) -> Result<(), Box<Problem>> {

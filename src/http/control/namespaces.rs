@@ -16,7 +16,7 @@ use super::{json, setting};
 use crate::config::Size;
 use crate::http::auth::audited;
 use crate::http::connection::Caller;
-use crate::http::problem::{RequestKind, refused, request_error};
+use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::routes::Handled;
 use crate::http::{App, kv};
 
@@ -82,14 +82,14 @@ fn parse(name: String, asked: &NamespaceRequest) -> Result<Namespace, Box<Proble
 }
 
 fn invalid(detail: String) -> Box<Problem> {
-    refused(400, "bad-namespace", "The namespace cannot be set", detail, HINT)
+    ErrorCode::BadNamespace.with_hint(detail, HINT)
 }
 
 fn outcome(app: &App, edited: Result<Result<Namespaces, NamespaceError>, RequestError>) -> Handled {
     match edited {
         Ok(Ok(all)) => Ok(answer(&all)),
         Ok(Err(error @ NamespaceError::NotFound(_))) => {
-            Err(refused(404, "no-such-name", "Unknown name", error.to_string(), HINT))
+            Err(ErrorCode::NoSuchName.with_hint(error.to_string(), HINT))
         }
         Ok(Err(error)) => Err(invalid(error.to_string())),
         Err(error) => {

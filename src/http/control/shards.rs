@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use steadfast_cli::api::cluster::{SnapshotAnswer, TransferAnswer, TransferRequest};
-use steadfast_cli::api::problem::Problem;
+use steadfast_cli::api::problem::{Problem, Retry};
 use steadfast_codec::limits;
 use steadfast_codec::types::NodeId;
 use steadfast_raft::node::leaders::transfer::{Refusal, TransferError};
@@ -14,8 +14,8 @@ use steadfast_raft::node::replicas::snapshot::SnapshotFailure;
 use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
-use super::{json, no_such_node, no_such_shard, shard_in};
-use crate::http::problem::{no_cluster, refused, unavailable, unfinished};
+use super::{json, shard_in};
+use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{Name, Query};
 use crate::http::{auth, body};
 
@@ -69,88 +69,53 @@ fn parse_transfer(bytes: &[u8]) -> Result<NodeId, Box<Problem>> {
 
 /// Explains a failed leadership transfer.
 fn transfer_error(error: &TransferError) -> Box<Problem> {
-    let detail = error.to_string();
-    match error {
-        TransferError::NoCluster => no_cluster(),
-        TransferError::NoShard { .. } => no_such_shard(&detail),
-        TransferError::NoNode { .. } => no_such_node(&detail),
-        TransferError::Refused { why, .. } => {
-            let (code, hint) = of_refusal(why);
-            refused(409, code, "The node cannot lead the shard now", detail, hint)
-        }
-        TransferError::NoLeader { .. } => unavailable(
-            "no-leader",
-            "The shard has no leader",
-            detail,
-            "a majority of its nodes must be up and reach each other; see GET /v1/cluster",
-        ),
+    let code = match error {
+        TransferError::NoCluster => return no_cluster(),
+        TransferError::NoShard { .. } => ErrorCode::NoSuchShard,
+        TransferError::NoNode { .. } => ErrorCode::NoSuchNode,
+        TransferError::NoLeader { .. } => ErrorCode::NoLeader,
+        TransferError::Refused { why, .. } => match why {
+            Refusal::Joint => ErrorCode::MembershipChanging,
+            Refusal::NotVoter { .. } => ErrorCode::NotAVoter,
+            Refusal::Unreachable => ErrorCode::Unreachable,
+            Refusal::Lags { .. } => ErrorCode::Lagging,
+            Refusal::Draining => ErrorCode::Draining,
+            Refusal::JustStarted => ErrorCode::JustStarted,
+            Refusal::DiskFull => {
+                let title = "The node cannot lead the shard now";
+                let hint = "free space on the node's disk, or choose another node";
+                let problem = ErrorCode::DiskFull.with_title(title, error.to_string(), hint);
+                return Box::new(Problem { status: 409, retry: Retry::Never, ..*problem });
+            }
+        },
         TransferError::TimedOut { leader, .. } => {
-            let leads = match leader {
-                Some(leader) => format!("node {} leads", leader.0),
-                None => "this node does not know the leader".to_owned(),
-            };
-            unfinished(
-                "transfer-unfinished",
-                "The leadership transfer was not confirmed",
-                format!("{detail}; {leads}"),
-                "see `steadfast cluster status`, then retry: it does nothing if the node already \
-                 leads",
-            )
+            return ErrorCode::TransferUnfinished.with_detail(match leader {
+                Some(leader) => format!("{error}; node {} leads", leader.0),
+                None => format!("{error}; this node does not know the leader"),
+            });
         }
-    }
-}
-
-/// Returns a code and what to do.
-fn of_refusal(why: &Refusal) -> (&'static str, &'static str) {
-    match why {
-        Refusal::Joint => ("membership-changing", "wait until the change of voters is complete"),
-        Refusal::NotVoter { .. } => ("not-a-voter", "choose one of the voters"),
-        Refusal::Unreachable => ("unreachable", "check that the node is running, then try again"),
-        Refusal::Lags { .. } => ("lagging", "wait until the node has caught up, then try again"),
-        Refusal::Draining => ("draining", "choose another node, or wait until this one is back"),
-        Refusal::DiskFull => ("disk-full", "free space on the node's disk, or choose another node"),
-        Refusal::JustStarted => ("just-started", "try again in a second"),
-    }
+    };
+    code.with_detail(error.to_string())
 }
 
 /// Explains a failed or unconfirmed snapshot.
 fn snapshot_error(error: &SnapshotFailure) -> Box<Problem> {
-    let detail = error.to_string();
-    match error {
-        SnapshotFailure::NoReplica { .. } => no_such_shard(&detail),
-        SnapshotFailure::Nothing { .. } => unavailable(
-            "founding",
-            "The cluster is still bootstrapping",
-            detail,
-            "wait a moment; if it persists, repeat `steadfast cluster init`",
-        ),
+    let code = match error {
+        SnapshotFailure::NoReplica { .. } => ErrorCode::NoSuchShard,
+        SnapshotFailure::Nothing { .. } => ErrorCode::Founding,
         SnapshotFailure::Overloaded { .. } => {
-            unavailable("overloaded", "The node is overloaded", detail, "wait and retry")
+            return ErrorCode::Overloaded.with_hint(error.to_string(), "wait and retry");
         }
-        SnapshotFailure::Failed { .. } => unavailable(
-            "snapshot-failed",
-            "No snapshot was taken",
-            detail,
-            "earlier snapshots are intact; check that the disk is writable and has free space",
-        ),
-        SnapshotFailure::Waiting { .. } => unfinished(
-            "snapshot-waiting",
-            "The snapshot is queued",
-            detail,
-            "retry later, or with a longer `timeout`; retrying is safe",
-        ),
-        SnapshotFailure::Unfinished { .. } => unfinished(
-            "snapshot-unfinished",
-            "The snapshot is not done yet",
-            detail,
-            "retry; the snapshot covers everything applied by then",
-        ),
-    }
+        SnapshotFailure::Failed { .. } => ErrorCode::SnapshotFailed,
+        SnapshotFailure::Waiting { .. } => ErrorCode::SnapshotWaiting,
+        SnapshotFailure::Unfinished { .. } => ErrorCode::SnapshotUnfinished,
+    };
+    code.with_detail(error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
-    use steadfast_cli::api::problem::{Outcome, Retry};
+    use steadfast_cli::api::problem::Outcome;
     use steadfast_codec::types::ShardId;
 
     use super::*;

@@ -17,7 +17,7 @@ use crate::access::edit::{self, Edit, EditError, UserEdit};
 use crate::access::secret;
 use crate::http::auth::audited;
 use crate::http::connection::Caller;
-use crate::http::problem::{RequestKind, refused, request_error};
+use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::routes::Handled;
 use crate::http::{App, kv};
 use crate::resp::command_rule;
@@ -60,7 +60,7 @@ pub(in crate::http) fn set_user<'a>(
     Box::pin(async move {
         let [name, _] = names(&request);
         let read = setting::read(app, request, USER_EXAMPLE).await.map_err(|mut problem| {
-            if problem.code == "bad-json" {
+            if problem.code == ErrorCode::BadJson.spec().name {
                 // The parser's message may quote the password.
                 "it takes up to three fields: roles (a list), password (a string) and enabled"
                     .clone_into(&mut problem.detail);
@@ -143,12 +143,9 @@ async fn change(app: &App, edit: &Edit<'_>, deadline: Instant) -> Handled {
 fn problem(app: &App, error: &EditError) -> Box<Problem> {
     let (detail, hint) = (error.to_string(), "GET /v1/users shows users, tokens and roles");
     match error {
-        EditError::Invalid(_) => {
-            let hint = "see docs/security.md for users and roles";
-            refused(400, "bad-user", "Invalid user or role", detail, hint)
-        }
-        EditError::NotFound(..) => refused(404, "no-such-name", "Unknown name", detail, hint),
-        EditError::InUse(_) => refused(409, "name-in-use", "The name is in use", detail, hint),
+        EditError::Invalid(_) => ErrorCode::BadUser.with_detail(detail),
+        EditError::NotFound(..) => ErrorCode::NoSuchName.with_hint(detail, hint),
+        EditError::InUse(_) => ErrorCode::NameInUse.with_hint(detail, hint),
         EditError::Request(error) => request_error(error, RequestKind::Write, &app.node.status()),
     }
 }

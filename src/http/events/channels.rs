@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::{EventStream, Framing, Source};
 use crate::http::connection::Caller;
 use crate::http::list::bad_parameter;
-use crate::http::problem::{forbidden, no_cluster, unavailable};
+use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{Name, Query};
 use crate::http::routes::Handled;
 use crate::http::{App, auth, body, control};
@@ -71,7 +71,7 @@ pub(in crate::http) fn subscribe<'a>(
 fn permit(node: &Node, permission: &Permission, channel: &[u8]) -> Result<(), Box<Problem>> {
     node.permit(|rights| rights.check(permission, [channel]))
         .map(drop)
-        .map_err(|denied| forbidden(denied.to_string()))
+        .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))
 }
 
 struct Subscription {
@@ -118,7 +118,7 @@ impl Subscription {
                 }
                 TooMany::All => {
                     let hint = "subscribe on another node";
-                    unavailable("overloaded", "The node is overloaded", error.to_string(), hint)
+                    ErrorCode::Overloaded.with_hint(error.to_string(), hint)
                 }
             })?;
             names().for_each(|name| subscriber.subscribe(interest, name));

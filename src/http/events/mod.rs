@@ -24,7 +24,7 @@ use steadfast_codec::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Draining;
-use super::problem::unavailable;
+use super::problem::ErrorCode;
 use super::routes::Route;
 
 pub(super) mod channels;
@@ -153,7 +153,7 @@ impl EventStream {
         let _permit = STREAMS.try_acquire().map_err(|_none_left| {
             let detail = format!("{} event streams are already open", limits::EVENT_STREAMS_MAX);
             let hint = "close one, or use another node";
-            unavailable("overloaded", "The node is overloaded", detail, hint)
+            ErrorCode::Overloaded.with_hint(detail, hint)
         })?;
         Ok(Self { framing: Framing::accepted(headers), draining: draining.clone(), _permit })
     }

@@ -18,7 +18,7 @@ use steadfast_cli::api::command::CommandAnswer;
 use steadfast_cli::api::header;
 use steadfast_cli::api::incr::IncrAnswer;
 use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::problem::{Problem, code};
+use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
@@ -30,7 +30,8 @@ use steadfast_state::entry::transaction::{Aborted, Obstacle};
 
 use super::condition::Versions;
 use super::lease::Fetched;
-use super::{command, problem, txn};
+use super::{command, txn};
+use crate::http::problem::{self, ErrorCode};
 
 const SHARD: HeaderName = HeaderName::from_static(header::SHARD);
 const NODE: HeaderName = HeaderName::from_static(header::NODE);
@@ -216,10 +217,7 @@ fn aborted_because(aborted: Aborted, ends_in_ms: Option<u64>) -> Box<Problem> {
             Box::new(Problem { detail, ..*uncounted_because(uncounted, ends_in_ms) })
         }
         Obstacle::NoValue => Box::new(Problem { detail, ..*problem::no_value() }),
-        Obstacle::TooMuchFound => problem::refused(
-            422,
-            "answer-too-large",
-            "The transaction finds too much",
+        Obstacle::TooMuchFound => ErrorCode::AnswerTooLarge.with_hint(
             detail,
             format!("read fewer values: {} bytes at most", limits::TRANSACTION_FOUND_BYTES_MAX),
         ),
@@ -231,36 +229,18 @@ pub(in crate::http) fn uncounted_because(
     uncounted: Uncounted,
     ends_in_ms: Option<u64>,
 ) -> Box<Problem> {
-    let (code, title, hint) = match uncounted {
-        Uncounted::NotANumber => (
-            code::NOT_A_NUMBER,
-            "The value is no number",
-            "read the key; to count from anew, store a decimal number there, or delete it",
-        ),
-        Uncounted::PastBound { .. } => (
-            code::PAST_BOUND,
-            "The sum would pass a bound",
-            "add less, or allow more with min and max",
-        ),
-        Uncounted::Overflow { .. } => (
-            code::OVERFLOW,
-            "The sum does not fit",
-            "add less: numbers are those of 64 bits with a sign",
-        ),
+    let code = match uncounted {
+        Uncounted::NotANumber => ErrorCode::NotANumber,
+        Uncounted::PastBound { .. } => ErrorCode::PastBound,
+        Uncounted::Overflow { .. } => ErrorCode::Overflow,
     };
-    let refused = problem::refused(409, code, title, uncounted.to_string(), hint);
-    Box::new(Problem { expires_in_ms: ends_in_ms, ..*refused })
+    Box::new(Problem { expires_in_ms: ends_in_ms, ..*code.with_detail(uncounted.to_string()) })
 }
 
 /// Renders a 404, with the same metadata headers as a hit.
 fn not_found(facts: &Facts, guarantee: Guarantee) -> Response {
-    let mut response = problem::response(&problem::refused(
-        404,
-        code::KEY_NOT_FOUND,
-        "There is no such key",
-        "the key has never been written, was deleted, or has expired",
-        "",
-    ));
+    let detail = "the key has never been written, was deleted, or has expired";
+    let mut response = problem::response(&ErrorCode::KeyNotFound.with_detail(detail));
     add_facts(response.headers_mut(), facts, guarantee);
     response
 }
@@ -298,13 +278,7 @@ fn condition_failed(facts: &Facts, guarantee: Guarantee, current: Option<Revisio
         Some(current) => format!("the key is at version \"{current}\""),
         None => "there is no such key".to_owned(),
     };
-    let mut response = problem::response(&problem::refused(
-        412,
-        code::PRECONDITION_FAILED,
-        "The condition did not hold",
-        detail,
-        "read the key again, and decide with what it is now",
-    ));
+    let mut response = problem::response(&ErrorCode::PreconditionFailed.with_detail(detail));
     let headers = response.headers_mut();
     add_facts(headers, facts, guarantee);
     if let Some(current) = current {
@@ -478,7 +452,7 @@ mod tests {
             let response = read(read_answer(None), &versions);
             let more = ["cache-control: no-store", "content-type: application/problem+json"];
             check(&response, 404, &more);
-            assert_eq!(problem(response).await.code, code::KEY_NOT_FOUND);
+            assert_eq!(problem(response).await.code, "key-not-found");
         }
     }
 
@@ -490,7 +464,7 @@ mod tests {
             (response.status().as_u16(), &response.headers()[ETAG]),
             (412, &"\"7\"".parse().expect("a tag"))
         );
-        assert_eq!(problem(response).await.code, code::PRECONDITION_FAILED);
+        assert_eq!(problem(response).await.code, "precondition-failed");
         for tags in [Tags::Any, Tags::Of(vec![Revision(7)])] {
             check(&read(read_answer(found(None)), &wants(tags)), 200, &VALUE);
         }
@@ -525,7 +499,7 @@ mod tests {
         let version = ["etag: \"9\"", "steadfast-revision: 9"];
         check(&response, 412, &[&more[..], &version[..]].concat());
         let problem = problem(response).await;
-        assert_eq!(problem.code, code::PRECONDITION_FAILED);
+        assert_eq!(problem.code, "precondition-failed");
         assert!(problem.detail.contains("\"9\""), "{}", problem.detail);
         check(&written_with(WriteResult::ConditionFailed { current: None }), 412, &more);
     }

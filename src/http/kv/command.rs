@@ -16,9 +16,9 @@ use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
 
-use super::problem::{RequestKind, forbidden, refused, request_error};
 use super::{body, request};
 use crate::http::auth;
+use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
 
 /// Maximum body size, with room for JSON escapes and base64.
@@ -61,7 +61,7 @@ pub(super) fn words(bytes: &[u8]) -> Result<Vec<Bytes>, Box<Problem>> {
 }
 
 fn refuse(why: String) -> Box<Problem> {
-    refused(400, "bad-command", "The command cannot be carried out", why, EXAMPLE)
+    ErrorCode::BadCommand.with_hint(why, EXAMPLE)
 }
 
 /// Makes a call of a name and its arguments.
@@ -74,7 +74,7 @@ pub(super) async fn parse(
     // Check the name as sent: parsing rewrites some commands into others.
     if let Some((number, _)) = Operation::named(&words[0]) {
         node.permit(|rights| rights.check(&Permission::of(number), []))
-            .map_err(|denied| forbidden(denied.to_string()))?;
+            .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
     }
     // Parsing copies the function's code from this node, which may have missed a replacement.
     if [&b"FCALL"[..], b"FCALL_RO"].iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
@@ -114,15 +114,14 @@ pub(super) fn word(output: &Output) -> Result<Word, Box<Problem>> {
             Word::List(pairs.iter().map(pair).collect::<Result<_, Box<Problem>>>()?)
         }
         Output::Failed(why) => {
-            let hint = "read the key to see what is there";
-            return Err(refused(409, "command-failed", "Nothing was changed", why.clone(), hint));
+            return Err(ErrorCode::CommandFailed.with_detail(why.clone()));
         }
         Output::Error(why) => {
             // From a script or a full Bloom filter. `not_applied` would invite a retry, and released clients cannot
             // parse a third outcome.
             let title = "The command ran and returned an error";
             let hint = "anything it wrote before the error is kept";
-            let problem = refused(409, "command-failed", title, why.clone(), hint);
+            let problem = ErrorCode::CommandFailed.with_title(title, why.clone(), hint);
             return Err(Box::new(Problem { outcome: Outcome::Unknown, ..*problem }));
         }
     })

@@ -10,7 +10,7 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::types::Revision;
 use steadfast_state::entry::Condition;
 
-use crate::http::problem::refused;
+use crate::http::problem::ErrorCode;
 
 /// The ETag in a write's condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,5 +170,5 @@ impl Tags {
 }
 
 fn refuse(detail: &str, hint: &str) -> Box<Problem> {
-    refused(400, "bad-condition", "Invalid condition", detail, hint)
+    ErrorCode::BadCondition.with_hint(detail, hint)
 }

@@ -14,9 +14,9 @@ use steadfast_state::entry::transaction::{Aborted, Obstacle, Step};
 use steadfast_state::entry::{Command, Condition};
 use tokio::time::Instant;
 
-use super::problem::refused;
 use super::{body, condition, request};
 use crate::http::auth;
+use crate::http::problem::ErrorCode;
 use crate::http::query::Name;
 
 /// Longest body: six short fields.
@@ -73,7 +73,7 @@ pub(in crate::http) fn increment(key: Key, asked: &IncrRequest) -> Result<Increm
         && max < min
     {
         let detail = format!("min {min} is greater than max {max}");
-        return Err(refused(400, "bad-bounds", "Invalid range", detail, "swap min and max"));
+        return Err(ErrorCode::BadBounds.with_detail(detail));
     }
     let life = match (ttl.as_deref().map(request::ttl).transpose()?, renew_ttl) {
         (None, false) => TtlPolicy::Kept,
@@ -82,8 +82,7 @@ pub(in crate::http) fn increment(key: Key, asked: &IncrRequest) -> Result<Increm
         (None, true) => {
             let detail = "renew_ttl requires ttl";
             let hint = "{\"ttl\": \"60s\", \"renew_ttl\": true}";
-            let title = "Invalid TTL";
-            return Err(refused(400, "bad-ttl", title, detail, hint));
+            return Err(ErrorCode::BadTtl.with_hint(detail, hint));
         }
     };
     Ok(Increment { key, by: by.0, initial: initial.0, min, max, life })

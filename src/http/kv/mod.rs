@@ -13,9 +13,9 @@ use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
 
 use super::connection::Caller;
-use super::problem::{RequestKind, request_error};
+use super::problem::{ErrorCode, RequestKind, request_error};
 use super::routes::Handled;
-use super::{App, Draining, body, problem};
+use super::{App, Draining, body};
 
 mod answer;
 mod command;
@@ -110,7 +110,7 @@ async fn run_key_request(
             // Others would wait for a value from a client that cannot store it.
             let may_store =
                 node.permit(|it| it.check(&Permission::SET, [fetch.wait.key.as_bytes()]));
-            may_store.map_err(|denied| problem::forbidden(denied.to_string()))?;
+            may_store.map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
             let fetched = Box::pin(lease::read(&node, &fetch, draining.clone())).await;
             return match fetched {
                 Ok(Ok(fetched)) => Ok(answer::fetched(fetched, &fetch.wait.versions)),

@@ -12,7 +12,7 @@ use axum::http::header::CONTENT_RANGE;
 use axum::http::{HeaderMap, Uri};
 use bytes::Bytes;
 use steadfast_cli::api::key::{self, from_key64, needs_key64, percent_decode, to_key64};
-use steadfast_cli::api::problem::{Problem, code};
+use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
@@ -24,7 +24,7 @@ use super::condition::{self, Versions};
 use super::lease::{Fetch, Times};
 use super::wait::Wait;
 use crate::http::auth;
-use crate::http::problem::refused;
+use crate::http::problem::ErrorCode;
 use crate::http::query::{Name, Query, bad_escape};
 
 const READ_PARAMETERS: [Name; 9] = [
@@ -122,8 +122,7 @@ fn wait(text: &str, consistency: Consistency) -> Result<Duration, Box<Problem>> 
 }
 
 fn bad_wait(detail: String) -> Box<Problem> {
-    let hint = "wait=30s waits until the key exists, or with If-None-Match until its ETag changes";
-    refused(400, "bad-wait", "Invalid wait", detail, hint)
+    ErrorCode::BadWait.with_detail(detail)
 }
 
 /// Parses the `on_miss` parameters. `None`: not requested.
@@ -160,9 +159,7 @@ fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<Times>, B
 }
 
 fn bad_lease(detail: String) -> Box<Problem> {
-    let hint =
-        "with on_miss=lease, one client fetches a missing key within lease=10s while others wait";
-    refused(400, "bad-lease", "Invalid lease", detail, hint)
+    ErrorCode::BadLease.with_detail(detail)
 }
 
 /// Parses a put and checks its declared length. The body is not read yet.
@@ -183,8 +180,7 @@ pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Prob
 fn check_whole(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let Some(range) = headers.get(CONTENT_RANGE) else { return Ok(()) };
     let detail = format!("Content-Range: {range:?} marks the body as a partial value");
-    let hint = "send the whole value, without Content-Range";
-    Err(refused(400, "part-of-a-value", "Partial writes are not supported", detail, hint))
+    Err(ErrorCode::PartOfAValue.with_detail(detail))
 }
 
 /// Reads a request to remove.
@@ -225,9 +221,7 @@ pub(in crate::http) fn consistency(query: &Query<'_>) -> Result<Consistency, Box
         }
         Some(other) => {
             let detail = format!("unknown consistency {other:?}; use linearizable, lease or stale");
-            let hint = "use consistency=linearizable, or omit it";
-            let title = "Invalid consistency";
-            return Err(refused(400, "bad-consistency", title, detail, hint));
+            return Err(ErrorCode::BadConsistency.with_detail(detail));
         }
     };
     match (max_staleness, min_revision) {
@@ -247,9 +241,7 @@ fn min_revision(text: &str) -> Result<Revision, Box<Problem>> {
 }
 
 fn bad_min_revision(detail: String) -> Box<Problem> {
-    let hint = "consistency=stale&min_revision=41, with Steadfast-Applied from an earlier response \
-                for the same shard";
-    refused(400, "bad-min-revision", "Invalid min_revision", detail, hint)
+    ErrorCode::BadMinRevision.with_detail(detail)
 }
 
 /// Reads how old a stale answer may be.
@@ -261,14 +253,12 @@ fn staleness(text: &str) -> Result<Duration, Box<Problem>> {
 }
 
 fn bad_staleness(detail: String) -> Box<Problem> {
-    let hint = "consistency=stale&max_staleness=500ms; omit both for the latest value";
-    refused(400, "bad-max-staleness", "Invalid max_staleness", detail, hint)
+    ErrorCode::BadMaxStaleness.with_detail(detail)
 }
 
 /// Reads how long a key lives.
 pub(in crate::http) fn ttl(text: &str) -> Result<TtlMs, Box<Problem>> {
-    let refuse =
-        |detail: String| refused(400, "bad-ttl", "Invalid TTL", detail, "ttl=500ms or ttl=60s");
+    let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=500ms or ttl=60s");
     match duration::parse_ms(text).map_err(|error| refuse(error.to_string()))? {
         ms @ 1..=limits::TTL_MS_MAX => Ok(TtlMs(ms)),
         _ => Err(refuse(format!("ttl={text} is not between 1ms and a hundred years"))),
@@ -287,7 +277,7 @@ pub(in crate::http) fn route(headers: &HeaderMap) -> Result<Route, Box<Problem>>
             let other = other.escape_ascii();
             let detail = format!("Steadfast-Route: {other} is unknown or repeated");
             let hint = "use proxy (the default), redirect or local";
-            Err(refused(400, "bad-route", "Invalid route", detail, hint))
+            Err(ErrorCode::BadRoute.with_hint(detail, hint))
         }
     }
 }
@@ -305,7 +295,7 @@ pub(super) fn target_key(uri: &Uri, route: &str, query: &Query<'_>) -> Result<Ke
     };
     Key::try_from(bytes).map_err(|error| {
         let hint = format!("send a key within the length limit: {route}/KEY");
-        refused(400, "bad-key", "Invalid key", error.to_string(), hint)
+        ErrorCode::BadKey.with_hint(error.to_string(), hint)
     })
 }
 
@@ -320,7 +310,7 @@ fn from_path(raw: &str, route: &str, uri: &Uri) -> Result<Bytes, Box<Problem>> {
 fn from_query(route: &str, query: &Query<'_>) -> Result<Bytes, Box<Problem>> {
     let refuse = |detail: &str| {
         let hint = format!("send {route}/KEY, or {route}?key64= and the base64url of the key");
-        refused(400, "bad-key64", "The key cannot be read", detail, hint)
+        ErrorCode::BadKey64.with_hint(detail, hint)
     };
     let Some(text) = query.get(Name::Key64) else { return Err(refuse("no key given")) };
     from_key64(text.as_bytes()).map(Bytes::from).ok_or_else(|| refuse("key64 is not base64url"))
@@ -329,10 +319,7 @@ fn from_query(route: &str, query: &Query<'_>) -> Result<Bytes, Box<Problem>> {
 /// The error for a key that proxies and browsers would rewrite, with the target to use instead.
 fn needs_key64_problem(key: &[u8], route: &str, uri: &Uri) -> Box<Problem> {
     let rest = uri.query().map(|query| format!("&{query}")).unwrap_or_default();
-    refused(
-        400,
-        code::KEY_NEEDS_KEY64,
-        "The key cannot be sent in a path",
+    ErrorCode::KeyNeedsKey64.with_hint(
         "a segment of it is empty, \".\" or \"..\", which proxies and browsers rewrite",
         format!("use {route}?key64={}{rest}", to_key64(key)),
     )

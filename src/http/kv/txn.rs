@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, Uri};
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{DeleteResult, GetResult, IncrResult, OpResult, PutResult};
-use steadfast_cli::api::problem::{Problem, code};
+use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, LogTime, Revision, Slot};
@@ -14,10 +14,10 @@ use steadfast_raft::node::api::{Facts, Route};
 use steadfast_state::entry::transaction::{Check, Step, StepResult, Test, Transacted, Transaction};
 use steadfast_state::entry::{Command, Condition, codec};
 
-use super::problem::refused;
 use super::{body, request};
 use crate::http::auth;
 use crate::http::ops::{self, ParsedOp, bad_condition};
+use crate::http::problem::ErrorCode;
 use crate::http::query::{Name, Query};
 
 /// Maximum body size, with room for JSON escapes and base64.
@@ -57,9 +57,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Command, Box<Problem>> {
     if !(1..=limits::TRANSACTION_ITEMS_MAX).contains(&items) {
         let max = limits::TRANSACTION_ITEMS_MAX;
         let detail = format!("it has {items} conditions and operations; 1 to {max} are allowed");
-        return Err(refused(
-            422,
-            "too-many-items",
+        return Err(ErrorCode::TooManyItems.with_title(
             "The transaction is empty or too long",
             detail,
             EXAMPLE,
@@ -80,7 +78,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Command, Box<Problem>> {
         let max = limits::TRANSACTION_BYTES_MAX;
         let detail = format!("it has {bytes} bytes of keys and values; the limit is {max}");
         let hint = "split it, or write large values separately";
-        return Err(refused(413, "too-large", "The transaction is too large", detail, hint));
+        return Err(ErrorCode::TooLarge.with_title("The transaction is too large", detail, hint));
     }
     Ok(command)
 }
@@ -146,9 +144,7 @@ fn check_slots(transaction: &Transaction) -> Result<(), Box<Problem>> {
     let named = named.collect::<Vec<_>>().join("; ");
     let more = if NAMED_MAX < slots.len() { "; ..." } else { "" };
     let detail = format!("its keys are in {} slots ({named}{more})", slots.len());
-    let hint = "give all keys the same hash tag, as in {cart7}items and {cart7}total: only the \
-                text in the first braces decides the slot";
-    Err(refused(422, code::CROSS_SLOT, "A transaction's keys must be in one slot", detail, hint))
+    Err(ErrorCode::CrossSlot.with_detail(detail))
 }
 
 /// Returns the result of a transaction, fit for JSON.

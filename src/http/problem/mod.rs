@@ -1,7 +1,7 @@
 //! Error responses, as `application/problem+json`.
 //!
-//! Two tables map the node's errors to statuses. They have no wildcard, so a new error does not
-//! compile until it has a status.
+//! Each has an [`ErrorCode`]. The matches here have no wildcard, so a new error of the node does not
+//! compile until it has a code.
 //!
 //! | status | means                                                   |
 //! |--------|---------------------------------------------------------|
@@ -20,30 +20,19 @@ use axum::http::header::{
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use serde::Serialize;
-use steadfast_cli::api::problem::{
-    CONTENT_TYPE as PROBLEM_JSON, Leader, Outcome, Problem, Retry, code,
-};
-use steadfast_codec::types::{NodeId, ShardId};
+use steadfast_cli::api::problem::{CONTENT_TYPE as PROBLEM_JSON, Leader, Outcome, Problem, Retry};
+use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::{
     self, Elsewhere, InitError, Refusal, RequestError, Status, UnknownOutcome,
 };
 use steadfast_state::entry::namespace::Limit;
 
-pub(super) mod codes;
+pub(crate) use self::code::ErrorCode;
+
+mod code;
+
 /// Seconds after which a refused request may be sent again: longer than an election takes.
 const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
-
-/// The code of a body that is encoded.
-pub(super) const ENCODED: &str = "encoded-body";
-
-/// The status, code and texts for one kind of error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Kind {
-    status: u16,
-    code: &'static str,
-    title: &'static str,
-    hint: &'static str,
-}
 
 /// The kind of request: the same error is less serious for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,10 +45,9 @@ pub(super) enum RequestKind {
 
 /// Turns a problem into a response.
 pub(super) fn response(problem: &Problem) -> Response {
-    debug_assert!(codes::is_documented(&problem.code), "codes.rs lacks {}", problem.code);
     let mut response = extended(problem.status, problem);
     let headers = response.headers_mut();
-    if problem.code == ENCODED {
+    if problem.code == ErrorCode::EncodedBody.spec().name {
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     }
     if let Some(ms) = problem.expires_in_ms {
@@ -85,41 +73,12 @@ pub(super) fn extended(status: u16, body: &impl Serialize) -> Response {
     response
 }
 
-/// Rejects a request that cannot be executed as it is.
-pub(super) fn refused(
-    status: u16,
-    code: &str,
-    title: &str,
-    detail: impl Into<String>,
-    hint: impl Into<String>,
-) -> Box<Problem> {
-    debug_assert!((400..500).contains(&status), "{status} is not the client's fault");
-    Box::new(Problem {
-        code: code.to_owned(),
-        title: title.to_owned(),
-        status,
-        detail: detail.into(),
-        outcome: Outcome::NotApplied,
-        retry: Retry::Never,
-        hint: Some(hint.into()).filter(|hint| !hint.is_empty()),
-        leader: None,
-        expires_in_ms: None,
-    })
-}
-
-/// Reports that the user may not do this.
-pub(super) fn forbidden(detail: String) -> Box<Problem> {
-    let Kind { status, code, title, hint } = FORBIDDEN;
-    refused(status, code, title, detail, hint)
-}
-
 /// Reports that a key that is read holds something else than a plain value.
 pub(super) fn no_value() -> Box<Problem> {
-    let hint = "`steadfast do TYPE KEY`, or POST /v1/command with [\"TYPE\", KEY], shows its type";
-    refused(409, code::WRONG_TYPE, "The key does not hold a string", "it holds a collection", hint)
+    ErrorCode::WrongType.with_detail("it holds a collection")
 }
 
-/// Says the same, and how to read what is there.
+/// Reports what a key holds instead of a string, and how to read that.
 pub(super) fn wrong_type(kind: api::Kind) -> Box<Problem> {
     let (what, command) = match kind {
         api::Kind::String => ("a plain value", "GET KEY"),
@@ -133,55 +92,18 @@ pub(super) fn wrong_type(kind: api::Kind) -> Box<Problem> {
     let words = command.split(' ').map(|word| format!("\"{word}\"")).collect::<Vec<_>>();
     let words = words.join(", ");
     let hint = format!("`steadfast do {command}`, or POST /v1/command with [{words}], reads it");
-    Box::new(Problem { detail: format!("it holds {what}"), hint: Some(hint), ..*no_value() })
-}
-
-/// A retryable error: nothing was applied.
-pub(super) fn unavailable(code: &str, title: &str, detail: String, hint: &str) -> Box<Problem> {
-    Box::new(Problem {
-        code: code.to_owned(),
-        title: title.to_owned(),
-        status: 503,
-        detail,
-        outcome: Outcome::NotApplied,
-        retry: Retry::Safe,
-        hint: Some(hint.to_owned()),
-        leader: None,
-        expires_in_ms: None,
-    })
+    ErrorCode::WrongType.with_hint(format!("it holds {what}"), hint)
 }
 
 /// Reports that this node belongs to no cluster.
 pub(super) fn no_cluster() -> Box<Problem> {
-    let refusal = Refusal::NoCluster;
-    let Kind { code, title, hint, .. } = of_refusal(&refusal);
-    unavailable(code, title, refusal.to_string(), hint)
-}
-
-/// An unknown outcome that is safe to retry.
-pub(super) fn unfinished(code: &str, title: &str, detail: String, hint: &str) -> Box<Problem> {
-    let outcome = Outcome::Unknown;
-    Box::new(Problem { status: 504, outcome, ..*unavailable(code, title, detail, hint) })
+    ErrorCode::NoCluster.with_detail(Refusal::NoCluster.to_string())
 }
 
 /// Reports that a handler panicked.
 pub(super) fn internal(mutates: bool) -> Box<Problem> {
-    Box::new(Problem {
-        code: "internal".to_owned(),
-        title: "Internal error".to_owned(),
-        status: 500,
-        detail: "the request failed partway; see the node's log".to_owned(),
-        outcome: if mutates { Outcome::Unknown } else { Outcome::NotApplied },
-        retry: Retry::Never,
-        hint: Some("please report it, with the node's standard error output".to_owned()),
-        leader: None,
-        expires_in_ms: None,
-    })
-}
-
-/// Reports that the node should not be sent requests now.
-pub(super) fn unready(why: String) -> Box<Problem> {
-    Box::new(Problem { hint: None, ..*unavailable("not-ready", "This node is not ready", why, "") })
+    let problem = ErrorCode::Internal.with_detail("the request failed partway; see the node's log");
+    if mutates { Box::new(Problem { outcome: Outcome::Unknown, ..*problem }) } else { problem }
 }
 
 /// Explains why a request about a key has no answer.
@@ -190,31 +112,29 @@ pub(super) fn request_error(
     wanted: RequestKind,
     status: &Status,
 ) -> Box<Problem> {
-    let (kind, outcome) = match error {
-        RequestError::NotApplied(Refusal::Forbidden { why }) => return forbidden(why.clone()),
-        RequestError::NotApplied(refusal) => (of_refusal(refusal), Outcome::NotApplied),
-        RequestError::Unknown(unknown) => (of_unknown(unknown), Outcome::Unknown),
+    let detail = error.to_string();
+    let mut problem = match error {
         RequestError::Elsewhere(elsewhere) => return not_leader(elsewhere),
+        RequestError::NotApplied(Refusal::Forbidden { why }) => {
+            return ErrorCode::Forbidden.with_detail(why);
+        }
+        RequestError::NotApplied(refusal) => {
+            Problem { retry: Retry::Safe, ..*of_refusal(refusal, detail) }
+        }
+        RequestError::Unknown(unknown) => {
+            let status = match unknown {
+                UnknownOutcome::Deadline { .. }
+                | UnknownOutcome::LeaderChanged { .. }
+                | UnknownOutcome::ConnectionLost { .. } => 504,
+                UnknownOutcome::Halted { .. } => 500,
+            };
+            Problem { status, ..*ErrorCode::OutcomeUnknown.with_detail(detail) }
+        }
     };
-    let (http_status, outcome) = match wanted {
-        RequestKind::Read => (503, Outcome::NotApplied),
-        RequestKind::Write => (kind.status, outcome),
-    };
-    let retry = match outcome {
-        Outcome::NotApplied => Retry::Safe,
-        Outcome::Unknown => Retry::Never,
-    };
-    Box::new(Problem {
-        code: kind.code.to_owned(),
-        title: kind.title.to_owned(),
-        status: http_status,
-        detail: error.to_string(),
-        outcome,
-        retry,
-        hint: Some(kind.hint.to_owned()),
-        leader: leader_of(error, status),
-        expires_in_ms: None,
-    })
+    if wanted == RequestKind::Read {
+        (problem.status, problem.outcome, problem.retry) = (503, Outcome::NotApplied, Retry::Safe);
+    }
+    Box::new(Problem { leader: leader_of(error, status), ..problem })
 }
 
 /// Names the leader to a client that routes by itself.
@@ -226,161 +146,47 @@ pub(super) fn not_leader(elsewhere: &Elsewhere) -> Box<Problem> {
         format!("{node} at {http} has a replica and knows the leader; or omit Steadfast-Route")
     };
     let leader = leads.then(|| Leader { id: node.0, http: Some(http.clone()) });
-    Box::new(Problem {
-        leader,
-        ..*refused(421, "not-led-here", "Another node is the leader", elsewhere.to_string(), hint)
-    })
+    Box::new(Problem { leader, ..*ErrorCode::NotLedHere.with_hint(elsewhere.to_string(), hint) })
 }
 
 /// Explains a failed bootstrap.
 pub(super) fn init_error(error: &InitError) -> Box<Problem> {
-    let detail = error.to_string();
-    match error {
-        InitError::BadRequest(_) => {
-            let hint = "list the peer addresses of all nodes, including this one";
-            refused(400, "bad-init", "Invalid node list", detail, hint)
-        }
-        InitError::Conflict(_) => {
-            let hint = "see `steadfast cluster status`; a node can belong to only one cluster. If \
-                        an earlier list was wrong, see docs/operate.md";
-            refused(409, "init-conflict", "A node already belongs to a cluster", detail, hint)
-        }
-        InitError::NotBegun(_) => unavailable(
-            "init-not-begun",
-            "The cluster was not bootstrapped",
-            detail,
-            "check that all nodes are running and listed by their --advertise-peer, then retry",
-        ),
-        // Bootstrap is idempotent: a retry resumes where it stopped.
-        InitError::Unavailable(_) => unfinished(
-            "init-unfinished",
-            "The bootstrap is incomplete",
-            detail,
-            "check that all nodes are running and can reach each other, then repeat the request to \
-             resume. If the list is wrong, see docs/operate.md",
-        ),
-    }
-}
-
-const FORBIDDEN: Kind = Kind {
-    status: 403,
-    code: "forbidden",
-    title: "Permission denied",
-    hint: "an administrator can check its permissions with `steadfast user list` and `steadfast \
-           role list`",
-};
-
-/// The hint for a full memory limit.
-const MEMORY_FULL_HINT: &str = "delete keys, raise memory_max and restart, or enable eviction: \
-     `steadfast cluster eviction s3-fifo`. Reads, and writes that do not grow the data, still work";
-/// The hint for a key that would grow too large.
-const KEY_FULL_HINT: &str = "split it over several keys, or remove items; with eviction on, one \
-     key is limited to a quarter of memory_max";
-
-/// Maps a request that was not applied to its error.
-fn of_refusal(refusal: &Refusal) -> Kind {
-    let kind = |status, code, title, hint| Kind { status, code, title, hint };
-    match refusal {
-        Refusal::NoCluster => kind(
-            503,
-            code::NO_CLUSTER,
-            "The node is not in a cluster yet",
-            "bootstrap one with `steadfast cluster init --node PEER_HOST:PORT ...`",
-        ),
-        Refusal::Founding { .. } => kind(
-            503,
-            "founding",
-            "The cluster is still bootstrapping",
-            "wait a moment; if it persists, repeat `steadfast cluster init`",
-        ),
-        Refusal::NoLeader { .. } => kind(
-            503,
-            "no-leader",
-            "The shard has no leader",
-            "a majority of its nodes must be up and reach each other; see GET /v1/cluster",
-        ),
-        Refusal::TooStale { .. } => kind(
-            503,
-            "too-stale",
-            "The replica is too stale, or of unknown age",
-            "retry, raise max_staleness, or read from a node that can reach the leader",
-        ),
-        Refusal::Behind { .. } => kind(
-            503,
-            "too-stale",
-            "The replica is behind the requested revision",
-            "retry, raise the timeout, or read from a node that can reach the leader",
-        ),
-        Refusal::Forbidden { .. } => FORBIDDEN,
-        Refusal::OverLimit(violation) => of_limit(violation.limit),
-        Refusal::OldRelease => kind(
-            503,
-            "old-release",
-            "A node runs an earlier release",
-            "upgrade it; `steadfast node list` shows the version of each",
-        ),
-        Refusal::Overloaded { .. } => {
-            kind(503, "overloaded", "The node is overloaded", "send less, or wait and retry")
-        }
-        Refusal::LogFull { .. } => kind(
-            503,
-            "log-full",
-            "The log is full until a snapshot completes",
-            "wait and retry; if it persists, a node is down or its disk is slow",
-        ),
-        Refusal::DiskFull { .. } => {
-            kind(507, "disk-full", "A disk is full", "free disk space; reads still work")
-        }
-        Refusal::MemoryFull { .. } => {
-            kind(507, "memory-full", "The data has reached its memory limit", MEMORY_FULL_HINT)
-        }
-        Refusal::KeyFull { .. } => {
-            kind(507, "key-full", "The key would use too much memory", KEY_FULL_HINT)
-        }
-        Refusal::Stopping { .. } => {
-            kind(503, "stopping", "The node is stopping", "retry on another node")
-        }
-        Refusal::Halted { .. } => kind(
-            503,
-            "halted",
-            "The shard has halted on a node",
-            "retry on another node; if it persists, see that node's standard error",
-        ),
-    }
-}
-
-/// Maps an exceeded namespace limit to its error.
-fn of_limit(limit: Limit) -> Kind {
-    match limit {
-        Limit::Quota => Kind {
-            status: 507,
-            code: "namespace-full",
-            title: "The namespace is at its quota",
-            hint: "delete keys, or change --quota or --policy with `steadfast namespace set`",
-        },
-        Limit::ValueSize => Kind {
-            status: 413,
-            code: "value-too-large",
-            title: "The value is too large for its namespace",
-            hint: "store less, or raise --max-value with `steadfast namespace set`",
-        },
-    }
-}
-
-/// Maps an unknown outcome to its error.
-fn of_unknown(outcome: &UnknownOutcome) -> Kind {
-    let unknown = Kind {
-        status: 504,
-        code: code::OUTCOME_UNKNOWN,
-        title: "The write may or may not have taken effect",
-        hint: "read the key back before you write again: a blind retry could undo a later write",
+    let code = match error {
+        InitError::BadRequest(_) => ErrorCode::BadInit,
+        InitError::Conflict(_) => ErrorCode::InitConflict,
+        InitError::NotBegun(_) => ErrorCode::InitNotBegun,
+        InitError::Unavailable(_) => ErrorCode::InitUnfinished,
     };
-    match outcome {
-        UnknownOutcome::Deadline { .. }
-        | UnknownOutcome::LeaderChanged { .. }
-        | UnknownOutcome::ConnectionLost { .. } => unknown,
-        UnknownOutcome::Halted { .. } => Kind { status: 500, ..unknown },
-    }
+    code.with_detail(error.to_string())
+}
+
+/// Explains why a request was not applied.
+fn of_refusal(refusal: &Refusal, detail: String) -> Box<Problem> {
+    let code = match refusal {
+        Refusal::NoCluster => ErrorCode::NoCluster,
+        Refusal::Founding { .. } => ErrorCode::Founding,
+        Refusal::NoLeader { .. } => ErrorCode::NoLeader,
+        Refusal::TooStale { .. } => ErrorCode::TooStale,
+        Refusal::Behind { .. } => {
+            let title = "The replica is behind the requested revision";
+            let hint = "retry, raise the timeout, or read from a node that can reach the leader";
+            return ErrorCode::TooStale.with_title(title, detail, hint);
+        }
+        Refusal::Forbidden { .. } => ErrorCode::Forbidden,
+        Refusal::OverLimit(violation) => match violation.limit {
+            Limit::Quota => ErrorCode::NamespaceFull,
+            Limit::ValueSize => ErrorCode::ValueTooLarge,
+        },
+        Refusal::OldRelease => ErrorCode::OldRelease,
+        Refusal::Overloaded { .. } => ErrorCode::Overloaded,
+        Refusal::LogFull { .. } => ErrorCode::LogFull,
+        Refusal::DiskFull { .. } => ErrorCode::DiskFull,
+        Refusal::MemoryFull { .. } => ErrorCode::MemoryFull,
+        Refusal::KeyFull { .. } => ErrorCode::KeyFull,
+        Refusal::Stopping { .. } => ErrorCode::Stopping,
+        Refusal::Halted { .. } => ErrorCode::Halted,
+    };
+    code.with_detail(detail)
 }
 
 /// Returns the leader that a client could go to, as this node knows it.
@@ -412,18 +218,15 @@ fn leader_of(error: &RequestError, status: &Status) -> Option<Leader> {
             UnknownOutcome::ConnectionLost { node } => Some(*node),
         },
     };
-    node.map(|node| leader(node, status))
-}
-
-/// Returns a leader, with its address if that is known.
-fn leader(node: NodeId, status: &Status) -> Leader {
-    let known = status.nodes.iter().find(|known| known.node == node);
-    Leader { id: node.0, http: known.and_then(|known| known.http.clone()) }
+    node.map(|node| {
+        let known = status.nodes.iter().find(|known| known.node == node);
+        Leader { id: node.0, http: known.and_then(|known| known.http.clone()) }
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{Epoch, Revision};
+    use steadfast_codec::types::{Epoch, NodeId, Revision};
     use steadfast_raft::node::api::{Bound, NodeStatus};
     use steadfast_raft::sys::net::Address;
     use steadfast_state::entry::namespace::Violation;
@@ -549,10 +352,7 @@ mod tests {
         for (unknown, http_status) in unknown_outcomes() {
             let problem =
                 request_error(&RequestError::Unknown(unknown), RequestKind::Write, &status());
-            assert_eq!(
-                (problem.status, problem.code.as_str()),
-                (http_status, code::OUTCOME_UNKNOWN)
-            );
+            assert_eq!((problem.status, problem.code.as_str()), (http_status, "outcome-unknown"));
             assert_eq!((problem.outcome, problem.retry), (Outcome::Unknown, Retry::Never));
             assert!(!response(&problem).headers().contains_key(RETRY_AFTER));
         }
@@ -625,7 +425,7 @@ mod tests {
 
     #[test]
     fn problems_match_the_contract() {
-        let problem = refused(400, "bad-ttl", "Title", "detail", "hint");
+        let problem = ErrorCode::BadTtl.with_title("Title", "detail", "hint");
         let json = serde_json::to_value(&*problem).expect("JSON");
         let expected = serde_json::json!({
             "code": "bad-ttl", "title": "Title", "status": 400, "detail": "detail",

@@ -18,7 +18,7 @@ use steadfast_state::permissions::Need;
 
 use super::App;
 use super::connection::Caller;
-use super::problem::{refused, response};
+use super::problem::{ErrorCode, response};
 use super::query::{self, Query};
 
 mod namespaces;
@@ -109,13 +109,11 @@ pub(super) fn refusal(method: &Method, uri: &Uri) -> Response {
         .collect();
     if does.is_empty() {
         let detail = format!("there is nothing at {path}");
-        let hint = "keys are at /v1/kv/KEY; see also /v1/cluster, /v1/operations, /v1/routing, \
-             /v1/limits, /v1/version, /openapi.json, /livez, /readyz, /metrics";
-        return response(&refused(404, "no-such-route", "Unknown path", detail, hint));
+        return response(&ErrorCode::NoSuchRoute.with_detail(detail));
     }
     let detail = format!("{method} is not allowed on {path}");
     let hint = does.join("; ");
-    let mut response = response(&refused(405, "method-not-allowed", "Wrong method", detail, &hint));
+    let mut response = response(&ErrorCode::MethodNotAllowed.with_hint(detail, hint));
     response.headers_mut().insert(ALLOW, allowed(path));
     response
 }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use super::words::Words;
 use super::{LineResult, back_off};
 use crate::http::connection::BUFFER_BYTES_MAX;
-use crate::http::problem::{RequestKind, refused, request_error};
+use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::{body, ops};
 
 /// Bytes that an import may read for a window without a permit.
@@ -108,7 +108,7 @@ impl Lines {
 fn too_long() -> Box<Problem> {
     let max = limits::IMPORT_LINE_BYTES_MAX;
     let detail = format!("it has more than {max} bytes, too many for any key and value");
-    refused(413, "too-large", "A line is too long", detail, "send one key per line")
+    ErrorCode::TooLarge.with_title("A line is too long", detail, "send one key per line")
 }
 
 /// A parsed line.
@@ -240,9 +240,7 @@ fn mark(line: Line) -> Result<ParsedLine, Box<Problem>> {
 
 /// Rejects a line.
 pub(super) fn bad(detail: String) -> Box<Problem> {
-    let hint = "a line is {\"key\": .., \"value\": ..}, as in an export; fix it, and resume from \
-                this line with first_line";
-    refused(400, "bad-line", "A line cannot be read", detail, hint)
+    ErrorCode::BadLine.with_detail(detail)
 }
 
 /// Limits on one command, in words and bytes.
@@ -373,7 +371,7 @@ fn check_outputs(outputs: &[Output]) -> Result<(), StoreError> {
     failed.map_or(Ok(()), |why| {
         let why = format!("its key is now missing or incomplete, since items were refused ({why})");
         Err(StoreError {
-            problem: refused(409, "command-failed", "Items were not stored", why, ""),
+            problem: ErrorCode::CommandFailed.with_title("Items were not stored", why, ""),
             in_part: true,
         })
     })

@@ -14,7 +14,7 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_cli::api::bulk::{End, ImportAnswer, NDJSON};
-use steadfast_cli::api::problem::{Outcome, Problem, Retry, code};
+use steadfast_cli::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, NodeId};
 use steadfast_raft::node::api::{Refusal, RequestError, WriteResult};
@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::lines::{Content, Destination, Expiry, Items, Lines, ParsedLine, Put, StoreError, bad};
-use crate::http::problem::{RequestKind, refused, request_error};
+use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
 use crate::http::{Draining, auth, body, control, list};
 
@@ -156,7 +156,7 @@ fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
     let media = body::media(headers);
     if !media.eq_ignore_ascii_case(NDJSON) {
         let detail = format!("the Content-Type is {media:?}, not {NDJSON}");
-        return Err(refused(415, "not-ndjson", "The body must be JSON lines", detail, EXAMPLE));
+        return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_forwarding(headers)?;
     let query = Query::parse(uri, &[Name::FirstLine, Name::IfAbsent, Name::Timeout])?;
@@ -196,7 +196,7 @@ impl Import<'_> {
             }
         }
         if self.read == 0 {
-            return Err(no_manifest("the body is empty"));
+            return Err(ErrorCode::BadManifest.with_detail("the body is empty"));
         }
         Ok(())
     }
@@ -244,7 +244,7 @@ impl Import<'_> {
         }
         match line {
             ParsedLine::Manifest(manifest) if first => match manifest.unreadable() {
-                Some(why) => Err(no_manifest(&why)),
+                Some(why) => Err(ErrorCode::BadManifest.with_detail(why)),
                 None => Ok(LineAction::Nothing),
             },
             ParsedLine::Manifest(_) => {
@@ -340,24 +340,18 @@ impl Import<'_> {
         if !unknown && last_done < *first {
             return self.stopped_by(problem);
         }
-        Box::new(Problem {
-            code: code::OUTCOME_UNKNOWN.to_owned(),
-            title: "The import may be partly applied".to_owned(),
-            status: 504,
-            detail: format!(
-                "line {first}: {}; all lines before it are imported, some of {first} to {upto} may \
-                 be, and none after them is",
-                problem.detail
-            ),
-            outcome: Outcome::Unknown,
-            retry: Retry::Never,
-            hint: Some(format!(
-                "resume from line {first} with first_line={first}; this overwrites newer writes to \
-                 those keys unless you add if_absent=true"
-            )),
-            leader: problem.leader,
-            expires_in_ms: None,
-        })
+        let detail = format!(
+            "line {first}: {}; all lines before it are imported, some of {first} to {upto} may be, \
+             and none after them is",
+            problem.detail
+        );
+        let hint = format!(
+            "resume from line {first} with first_line={first}; this overwrites newer writes to \
+             those keys unless you add if_absent=true"
+        );
+        let title = "The import may be partly applied";
+        let unknown = ErrorCode::OutcomeUnknown.with_title(title, detail, hint);
+        Box::new(Problem { leader: problem.leader, ..*unknown })
     }
 
     fn stopped_by(&self, problem: Problem) -> Box<Problem> {
@@ -385,15 +379,9 @@ fn stopped(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
     if done.stored == 0 || (is_for_good && problem.status != 408) {
         return Box::new(Problem { detail, ..problem });
     }
-    Box::new(Problem {
-        code: "import-stopped".to_owned(),
-        title: "The import stopped partway".to_owned(),
-        status: 409,
-        detail,
-        retry: Retry::Never,
-        hint: Some(format!("resume from line {line} with first_line={line}")),
-        ..problem
-    })
+    let hint = format!("resume from line {line} with first_line={line}");
+    let stopped = ErrorCode::ImportStopped.with_hint(detail, hint);
+    Box::new(Problem { outcome: problem.outcome, leader: problem.leader, ..*stopped })
 }
 
 impl Window {
@@ -492,13 +480,6 @@ async fn back_off(error: &RequestError, deadline: Instant) -> bool {
         sleep(BUSY_PAUSE).await;
     }
     passes
-}
-
-/// The error for input that does not start with a manifest.
-fn no_manifest(detail: &str) -> Box<Problem> {
-    let hint =
-        "send the output of GET /v1/export, or lines like {\"key\": \"a\", \"value\": \"1\"}";
-    refused(400, "bad-manifest", "The body is not an importable export", detail, hint)
 }
 
 #[cfg(test)]
@@ -725,16 +706,13 @@ mod tests {
     #[test]
     fn an_import_that_stored_something_is_not_to_be_sent_again() {
         let done = |stored| ImportAnswer { lines: 9, stored, ..ImportAnswer::default() };
-        let busy = || {
-            let made = *refused(409, "no-leader", "No leader", "shard 2 has none", "wait");
-            Problem { status: 503, retry: Retry::Safe, ..made }
-        };
+        let busy = || *ErrorCode::NoLeader.with_detail("shard 2 has none");
         let stopped = |stored| stopped(busy(), &done(stored));
         let (none, some) = (stopped(0), stopped(1));
         assert_eq!((none.status, &*none.code, none.retry), (503, "no-leader", Retry::Safe));
         assert_eq!((some.status, &*some.code, some.retry), (409, "import-stopped", Retry::Never));
         assert!(some.detail.starts_with("line 10: shard 2 has none; all lines before"), "{some:?}");
-        let late = *refused(408, "body-timeout", "Late", "it did not come", "send faster");
+        let late = *ErrorCode::BodyTimeout.with_detail("it did not come");
         assert_eq!(
             super::stopped(late, &done(1)).status,
             409,
