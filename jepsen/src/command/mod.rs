@@ -328,10 +328,10 @@ mod tests {
         assert_eq!(mutants::exit(&[row(0), row(1)]), Exit::Done);
     }
 
-    /// Bug 1 of the track record: no answer was wrong, and yet the run was not right.
+    /// An extract of a real run, in which a follower was shut out after a stall. No answer was wrong.
     #[test]
-    fn stored_bug_gets_its_original_verdict() {
-        let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/bugs/1-condemned-after-a-stall");
+    fn run_that_lost_a_replica_does_not_pass() {
+        let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/stalled-follower");
         let dir = tempfile::tempdir().expect("there is room for a folder");
         for name in [folder::HISTORY, folder::SETTINGS, folder::RUN] {
             fs::copy(format!("{kept}/{name}"), dir.path().join(name)).expect("it is kept");
@@ -359,10 +359,6 @@ mod tests {
         );
         assert_eq!(run::exit(&results.verdict, &outcome), Exit::Undecided);
         assert_eq!(run::exit(&Verdict::Valid, &outcome), Exit::Unhealthy);
-        let said =
-            |node: &str| fs::read_to_string(format!("{kept}/{node}.log")).expect("it is kept");
-        assert!(said("n1").contains("a replica has lost an entry that it had answered for"));
-        assert!(said("n2").contains("this node must not go on and has stopped"));
     }
 
     #[test]
