@@ -40,9 +40,3 @@ pub(crate) fn nanos(duration: Duration) -> Nanos {
 pub(crate) fn seconds(nanos: Nanos) -> f64 {
     nanos as f64 / SECOND as f64
 }
-
-/// Sleeps. Only for the main thread, because it blocks.
-#[expect(clippy::disallowed_methods, reason = "nothing here runs on an asynchronous runtime")]
-pub(crate) fn pause(duration: Duration) {
-    std::thread::sleep(duration);
-}

@@ -10,7 +10,7 @@ use crate::clock;
 use crate::compare::shape;
 use crate::error::BenchError;
 use crate::load::{Choice, Length, Load, Outcome};
-use crate::servers::{Fleet, Kind, Site, Spec};
+use crate::servers::{Fleet, Kind, Site, Spec, start_fleet};
 use crate::target::Route;
 use crate::units::{self, digits3, grouped};
 use crate::wire::Protocol;
@@ -109,7 +109,7 @@ impl Flags {
         }
         let site = Site::new(&self.dir, stop)?;
         say(&format!("starting {}", self.with.name));
-        let mut fleet = Fleet::start(&self.with, &site)?;
+        let mut fleet = start_fleet(&self.with, &site)?;
         let empty = fleet.usage()?.memory as f64;
         let (mut steps, mut keys) = (Vec::new(), 0);
         while keys < self.keys {

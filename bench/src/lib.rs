@@ -14,6 +14,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -26,6 +27,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use steadfast_cli::command::{Globals, tool};
 use steadfast_cli::exit::Exit;
+use steadfast_cli::launch::ScratchDir;
 use steadfast_cli::output::style::Format;
 
 mod clock;
@@ -44,7 +46,6 @@ mod units;
 mod wire;
 
 use error::BenchError;
-use servers::process;
 use wire::Protocol;
 
 /// The exit code after a second Ctrl-C, by shell convention.
@@ -88,7 +89,7 @@ enum Command {
     },
     /// Hold a temporary directory until standard input closes
     #[command(hide = true)]
-    Scratch { parent: OsString },
+    Scratch { parent: PathBuf },
 }
 
 impl Args {
@@ -146,8 +147,10 @@ impl Args {
                 print(self.globals.output, &growth, || growth.to_text())?;
                 Ok(exit(growth.failed(), false))
             }
-            Some(Command::Hold { parent, program }) => Err(process::hold(parent, &program)),
-            Some(Command::Scratch { parent }) => process::scratch(&parent).map(|()| Exit::Done),
+            Some(Command::Hold { parent, program }) => Err(servers::hold(parent, &program)),
+            Some(Command::Scratch { parent }) => ScratchDir::hold(&parent, "steadfast-bench")
+                .map(|()| Exit::Done)
+                .map_err(|error| BenchError::usage(error.to_string(), "choose another directory")),
         }
     }
 }

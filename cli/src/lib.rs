@@ -8,12 +8,14 @@
 //! ```
 //!
 //! Each layer uses only those below it. The server uses `api` too, so that the two ends cannot
-//! disagree.
+//! disagree. Beside them, `launch` runs servers on this machine for the tools.
 
 pub mod api;
 pub mod client;
 #[cfg(feature = "commands")]
 pub mod command;
 pub mod exit;
+#[cfg(feature = "commands")]
+pub mod launch;
 #[cfg(feature = "commands")]
 pub mod output;

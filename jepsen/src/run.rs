@@ -21,6 +21,7 @@ use serde_json::json;
 use steadfast_cli::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT};
 use steadfast_cli::client::Client;
 use steadfast_cli::client::token::Token;
+use steadfast_cli::launch::{NotReady, wait_until_ready};
 use tokio::time::{Instant, timeout};
 
 use crate::checker::Settings;
@@ -411,21 +412,20 @@ async fn finish(
     // Concurrently: each may take seconds to drain its clients.
     for node in &mut env.nodes {
         if !node.reap() {
-            node.terminate();
+            node.server.terminate();
         }
     }
     for node in &mut env.nodes {
         let id = node.place.id;
         if let Some(line) = &node.refused {
             outcome.refused.push(format!("n{id} refused to go on, as it must: {line}"));
-        } else if !node.is_down() && !node.end().await {
+        } else if !node.server.is_down() && !node.end().await {
             outcome.ended.push(format!("n{id}: did not stop as it should when asked to"));
         }
         let ended =
             node.ended.iter().map(|how| format!("n{id} ended by itself, {how}: see n{id}.log"));
         outcome.ended.extend(ended);
-        let log = fs::read(&node.place.log).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
+        let log = node.server.whole_log();
         let panics = log.lines().filter(|line| line.contains("panicked"));
         outcome.panics.extend(panics.map(|line| format!("n{id}: {line}")));
     }
@@ -457,7 +457,6 @@ fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), RunError> {
 
 /// How long the nodes may take to come up, and to serve again.
 const SERVE_MAX: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts all nodes and makes a cluster of the first so many. The others wait.
 async fn create_cluster(env: &mut Env, count: u32, shards: u32) -> Result<Observer, RunError> {
@@ -471,21 +470,17 @@ async fn create_cluster(env: &mut Env, count: u32, shards: u32) -> Result<Observ
     let nodes = env.nodes.iter().take(count as usize);
     let nodes = nodes.map(|node| node.place.advertise_peer.to_string()).collect();
     let request = InitRequest { nodes, shards, replicas: REPLICAS_DEFAULT };
-    let deadline = Instant::now() + SERVE_MAX;
-    while let Err(error) = client.init(&request).await {
-        for node in &mut env.nodes {
-            if node.reap() {
-                let (id, log, how) = (node.place.id, node.place.log.display(), &node.ended);
-                return Err(RunError::Cluster(format!(
-                    "n{id} ended ({}): see {log}",
-                    how.join(", ")
-                )));
-            }
+    let servers: Vec<_> = env.nodes.iter().map(|node| &node.server).collect();
+    match wait_until_ready(&servers, SERVE_MAX, async || client.init(&request).await).await {
+        Ok(_) => {}
+        Err(NotReady::TimedOut(error)) => return Err(cluster(&error)),
+        Err(NotReady::Exited) => {
+            let mut nodes = env.nodes.iter_mut();
+            let node = nodes.find_map(|node| node.reap().then_some(node)).expect("one has exited");
+            let (id, how, log) =
+                (node.place.id, node.ended.join(", "), node.server.log().display());
+            return Err(RunError::Cluster(format!("n{id} ended ({how}): see {log}")));
         }
-        if deadline < Instant::now() {
-            return Err(cluster(&error));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let observer = Observer::new(&endpoints, None).map_err(|error| cluster(&error))?;
     match wait_healthy(&observer, 0).await {
@@ -497,13 +492,8 @@ async fn create_cluster(env: &mut Env, count: u32, shards: u32) -> Result<Observ
 /// Waits until all nodes serve but `out`, which must not go on. Returns how long that took, or `None` if it did not come in time.
 async fn wait_healthy(observer: &Observer, out: usize) -> Option<Duration> {
     let began = Instant::now();
-    while !observer.is_healthy(out).await {
-        if SERVE_MAX < began.elapsed() {
-            return None;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Some(began.elapsed())
+    let is_healthy = async || observer.is_healthy(out).await.then(|| began.elapsed()).ok_or(());
+    wait_until_ready(&[], SERVE_MAX, is_healthy).await.ok()
 }
 
 fn cluster(error: &dyn std::error::Error) -> RunError {

@@ -1,23 +1,17 @@
 //! The dev cluster's data directory: persistent or temporary.
-//!
-//! A child process creates the temporary directory, prints its path, and removes it when its
-//! standard input closes, which happens however dev exits. It removes only what it created.
 
-use std::ffi::OsString;
-use std::fs::{self, DirBuilder};
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
+use std::{fs, io};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use steadfast_cli::client::curl::quoted;
+use steadfast_cli::launch::ScratchDir;
 
-use super::{Access, Flags, program_name};
+use super::flags::Flags;
+use super::node::Access;
+use super::terminal::program_name;
 
 /// The file in a persistent directory that describes its cluster.
 const SHAPE_FILE: &str = "dev.toml";
@@ -34,48 +28,32 @@ pub(super) struct Shape {
 /// A directory for the data of all nodes.
 #[derive(Debug)]
 pub(super) enum Place {
-    /// A persistent directory.
     Kept(PathBuf),
-    /// A temporary directory.
-    Scratch(Scratch),
+    Scratch(ScratchDir),
 }
 
 /// Why a directory cannot be used as it was asked for. Nothing was started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlaceError {
-    /// It holds another cluster.
     #[error(
         "{} holds a cluster with --{flag} {is}, not --{flag} {asked}; nothing was started. This \
          cannot be changed: omit the flag, or use another --data",
         path.display()
     )]
-    Differs {
-        /// Which directory.
-        path: PathBuf,
-        /// What differs.
-        flag: &'static str,
-        /// What it is.
-        is: u32,
-        /// What it should be.
-        asked: u32,
-    },
-    /// It holds something else.
+    Differs { path: PathBuf, flag: &'static str, is: u32, asked: u32 },
     #[error(
         "{} is neither empty nor a `steadfast dev` directory; nothing was started or changed. \
          Choose another with --data",
         path.display()
     )]
-    Foreign {
-        /// Which directory.
-        path: PathBuf,
-    },
+    Foreign { path: PathBuf },
 }
 
 impl Place {
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Kept(path) => path,
-            Self::Scratch(scratch) => &scratch.path,
+            Self::Scratch(scratch) => scratch.path(),
         }
     }
 
@@ -102,7 +80,10 @@ pub(super) fn prepare(flags: &Flags, program: &Path) -> anyhow::Result<(Place, S
         base_port: flags.base_port.unwrap_or(7300),
     };
     let Some(path) = &flags.data else {
-        return Ok((Place::Scratch(Scratch::new(program)?), asked));
+        let scratch = ScratchDir::create(Command::new(program).arg("dev-scratch")).context(
+            "cannot create a temporary directory; nothing was started. Choose a directory with --data",
+        )?;
+        return Ok((Place::Scratch(scratch), asked));
     };
     let unusable = || format!("the directory {} cannot be used; choose another", path.display());
     fs::create_dir_all(path).with_context(unusable)?;
@@ -144,80 +125,7 @@ fn check_same(path: &Path, flags: &Flags, there: Shape) -> Result<(), PlaceError
     Ok(())
 }
 
-/// Removal attempts and the pause between them: just-killed nodes may still finish a write.
-const ATTEMPTS: u32 = 50;
-const PAUSE: Duration = Duration::from_millis(100);
-
-/// A temporary directory. Dropping it removes it.
-#[derive(Debug)]
-pub(super) struct Scratch {
-    pub(super) path: PathBuf,
-    holder: Child,
-}
-
-impl Scratch {
-    /// Starts the process that makes it.
-    pub(super) fn new(program: &Path) -> anyhow::Result<Self> {
-        let mut holder = Command::new(program)
-            .arg("dev-scratch")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .context("cannot start a child process")?;
-        let mut line = Vec::new();
-        let stdout = holder.stdout.take().expect("it is piped");
-        BufReader::new(stdout).read_until(b'\n', &mut line)?;
-        if line.pop() != Some(b'\n') {
-            holder.wait()?;
-            bail!(
-                "cannot create a temporary directory; nothing was started. Choose a directory with \
-                 --data"
-            );
-        }
-        Ok(Self { path: PathBuf::from(OsString::from_vec(line)), holder })
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        drop(self.holder.stdin.take());
-        if let Err(error) = self.holder.wait() {
-            tracing::warn!(%error, "the cleanup process for the temporary directory has exited");
-        }
-    }
-}
-
-/// Makes a temporary directory, waits until standard input closes, and removes the directory.
-pub(crate) fn serve() -> anyhow::Result<()> {
-    let name = format!("steadfast-dev-{:016x}", getrandom::u64().context("no randomness")?);
-    let path = std::env::temp_dir().join(name);
-    DirBuilder::new()
-        .mode(0o700)
-        .create(&path)
-        .with_context(|| format!("cannot create {}", path.display()))?;
-    let mut said = io::stdout().lock();
-    let told = said.write_all(path.as_os_str().as_bytes()).and_then(|()| said.write_all(b"\n"));
-    if told.and_then(|()| said.flush()).is_ok() {
-        // Nothing is ever sent, so any result means that the parent is gone.
-        drop(io::stdin().lock().read_to_end(&mut Vec::new()));
-    }
-    remove(&path)
-}
-
-#[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-fn remove(path: &Path) -> anyhow::Result<()> {
-    let mut attempt = 1;
-    loop {
-        match fs::remove_dir_all(path) {
-            Ok(()) => return Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error) if attempt == ATTEMPTS => {
-                let shown = path.display();
-                return Err(error).with_context(|| format!("{shown} is left behind; remove it"));
-            }
-            Err(_) => std::thread::sleep(PAUSE),
-        }
-        attempt += 1;
-    }
+/// Holds a temporary directory until standard input closes.
+pub(crate) fn serve_scratch() -> anyhow::Result<()> {
+    Ok(ScratchDir::hold(&std::env::temp_dir(), "steadfast-dev")?)
 }

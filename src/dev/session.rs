@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use steadfast_cli::command::cluster::report::Report;
 use steadfast_cli::command::cluster::wait::Goal;
+use steadfast_cli::launch::ServerProcess;
 use steadfast_cli::output::Output;
 use steadfast_cli::output::style::{Format, Style};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::process::Node;
+use super::node::DevNode;
+use super::signals::Signals;
 use super::startup::Nodes;
-use super::terminal::Keys;
-use super::{Signals, say};
+use super::terminal::{Keys, say};
 
 /// What `?` says.
 const KEYS: &str = "\
@@ -132,16 +133,19 @@ async fn execute(
     }
     let led = Some(Recovery { since: Instant::now(), goal: Goal::Leader });
     match wish {
-        UserCommand::Kill => inject_fault(nodes, chosen, Node::kill, "killed").await.and(led),
+        UserCommand::Kill => {
+            inject_fault(nodes, chosen, ServerProcess::kill, "killed").await.and(led)
+        }
         UserCommand::Freeze => {
-            let frozen =
-                |node: &&mut Node| node.is_frozen() && chosen.is_none_or(|id| id == node.id);
+            let frozen = |node: &&mut DevNode| {
+                node.process.is_paused() && chosen.is_none_or(|id| id == node.id)
+            };
             if let Some(node) = nodes.each.iter_mut().find(frozen) {
-                node.toggle_frozen();
+                node.process.resume();
                 say(&format!("node {} resumed", node.id));
                 return Some(Recovery { since: Instant::now(), goal: Goal::Healthy });
             }
-            inject_fault(nodes, chosen, Node::toggle_frozen, "paused").await.and(led)
+            inject_fault(nodes, chosen, ServerProcess::pause, "paused").await.and(led)
         }
         UserCommand::Restart => restart(nodes, chosen),
         UserCommand::Status => {
@@ -160,7 +164,7 @@ async fn execute(
 async fn inject_fault(
     nodes: &mut Nodes,
     chosen: Option<u16>,
-    harm: impl Fn(&mut Node),
+    harm: impl Fn(&mut ServerProcess),
     harmed: &str,
 ) -> Option<u16> {
     let report = nodes.report().await;
@@ -172,11 +176,11 @@ async fn inject_fault(
         return None;
     };
     let node = nodes.each.iter_mut().find(|node| node.id == id)?;
-    if node.is_down() {
-        say(&format!("node {id} is already down: {}", node.state()));
+    if node.process.is_down() {
+        say(&format!("node {id} is already down: {}", node.outage()));
         return None;
     }
-    harm(node);
+    harm(&mut node.process);
     let led = led_by(&report, id);
     say(&format!("node {id} is {harmed}; it led {}", named(&led)));
     (!led.is_empty()).then_some(id)
@@ -184,7 +188,8 @@ async fn inject_fault(
 
 /// Starts what is down: the chosen node, or all.
 fn restart(nodes: &mut Nodes, chosen: Option<u16>) -> Option<Recovery> {
-    let wanted = |node: &&mut Node| node.is_down() && chosen.is_none_or(|id| id == node.id);
+    let wanted =
+        |node: &&mut DevNode| node.process.is_down() && chosen.is_none_or(|id| id == node.id);
     let mut some = false;
     for node in nodes.each.iter_mut().filter(wanted) {
         some = true;
@@ -208,8 +213,8 @@ async fn status(nodes: &Nodes, no_color: bool) {
     // Writing to a vector does not fail.
     drop(output.write(Format::Table, Style::of_stdout(no_color), &mut text));
     say(String::from_utf8_lossy(&text).trim_end());
-    for node in nodes.each.iter().filter(|node| !node.answers()) {
-        say(&format!("node {}: {}", node.id, node.state()));
+    for node in nodes.each.iter().filter(|node| !node.process.is_running()) {
+        say(&format!("node {}: {}", node.id, node.outage()));
     }
 }
 
@@ -227,7 +232,7 @@ async fn poll_recovery(nodes: &Nodes, watch: Option<Recovery>) -> Option<Recover
         return None;
     }
     // A node that is still down or paused is expected; only its effect on the others is news.
-    let harmed = nodes.each.iter().any(|node| !node.answers());
+    let harmed = nodes.each.iter().any(|node| !node.process.is_running());
     if goal == Goal::Healthy && harmed && report.meets(Goal::Leader) {
         say(&format!("every shard has a leader; not all nodes are up ({} ms)", took.as_millis()));
         return None;
@@ -242,13 +247,13 @@ async fn poll_recovery(nodes: &Nodes, watch: Option<Recovery>) -> Option<Recover
 
 /// Shuts the nodes down gracefully; stragglers are killed on drop.
 pub(super) async fn stop(nodes: &mut Nodes, signals: &mut Signals) {
-    nodes.each.iter_mut().for_each(Node::terminate);
+    nodes.each.iter_mut().for_each(|node| node.process.terminate());
     let deadline = Instant::now() + STOP_MAX;
     loop {
         for node in &mut nodes.each {
-            node.reap();
+            node.process.reap();
         }
-        if nodes.each.iter().all(Node::is_down) {
+        if nodes.each.iter().all(|node| node.process.is_down()) {
             return;
         }
         tokio::select! {

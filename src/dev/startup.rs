@@ -1,34 +1,32 @@
 //! Starts the nodes, bootstraps the cluster and waits until it is healthy.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use steadfast_cli::api::cluster::{InitRequest, REPLICAS_DEFAULT};
 use steadfast_cli::client::curl::quoted;
 use steadfast_cli::client::tls::{CA_ENV, Tls};
 use steadfast_cli::client::token::{TOKEN_FILE_ENV, Token};
-use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
+use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT};
 use steadfast_cli::command::cluster::report::Report;
 use steadfast_cli::command::cluster::survey::ask;
 use steadfast_cli::command::cluster::wait::Goal;
 use steadfast_cli::exit::Exit;
-use tokio::time::{Instant, sleep};
+use steadfast_cli::launch::{NotReady, wait_until_ready};
+use tokio::time::Instant;
 
+use super::node::{Access, DevNode};
 use super::place::{Place, Shape};
-use super::process::Node;
-use super::{Access, program_name};
+use super::terminal::program_name;
 
 /// How long until the cluster must be healthy.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All nodes, and how to ask them.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    pub(super) each: Vec<Node>,
+    pub(super) each: Vec<DevNode>,
     client: Client,
 }
 
@@ -43,19 +41,28 @@ pub(super) struct StartedCluster {
 impl Nodes {
     /// Collects a report from the running nodes.
     pub(super) async fn report(&self) -> Report {
-        let endpoints = self.each.iter().filter(|node| node.answers()).map(Node::endpoint);
-        Report::of(ask(&self.client, &endpoints.collect::<BTreeSet<_>>()).await)
+        let running = self.each.iter().filter(|node| node.process.is_running());
+        Report::of(ask(&self.client, &running.map(|node| node.endpoint.clone()).collect()).await)
     }
 
     /// Reaps nodes that exited by themselves and returns messages about them.
     pub(super) fn reap(&mut self) -> Option<String> {
-        let ended = |node: &mut Node| {
-            let how = node.reap()?;
-            let (id, log, words) = (node.id, node.log.display(), node.log_tail());
-            Some(format!("node {id} exited unexpectedly: {how}. The end of {log}:\n{words}"))
-        };
-        let all: Vec<_> = self.each.iter_mut().filter_map(ended).collect();
+        let all: Vec<_> = self.each.iter_mut().filter_map(DevNode::reap).collect();
         if all.is_empty() { None } else { Some(all.concat().trim_end().to_owned()) }
+    }
+
+    async fn wait_until<T, E>(
+        &self,
+        deadline: Instant,
+        probe: impl AsyncFnMut() -> Result<T, E>,
+    ) -> Result<T, NotReady<E>> {
+        let processes: Vec<_> = self.each.iter().map(|node| &node.process).collect();
+        wait_until_ready(&processes, deadline - Instant::now(), probe).await
+    }
+
+    fn exited_at_start(&mut self) -> anyhow::Error {
+        let exits = self.reap().unwrap_or_default();
+        anyhow!("{exits}\nthe cluster did not start; all nodes are stopped")
     }
 }
 
@@ -66,15 +73,9 @@ pub(super) fn nodes(
     program: &Path,
     access: &Access,
 ) -> anyhow::Result<Nodes> {
-    let make = |id| Node::new(id, place.path(), shape.base_port, program.to_owned(), access);
+    let make = |id| DevNode::new(id, place.path(), shape.base_port, program, access);
     let each: Vec<_> = (1..=shape.nodes).map(make).collect();
-    let taken: Vec<_> = each
-        .iter()
-        .flat_map(|node| {
-            let says = |(port, what)| format!("port {port} (node {}, for {what})", node.id);
-            node.ports_taken().into_iter().map(says)
-        })
-        .collect();
+    let taken: Vec<_> = each.iter().flat_map(DevNode::ports_taken).collect();
     if !taken.is_empty() {
         let verb = if taken.len() == 1 { "is" } else { "are" };
         bail!(
@@ -83,7 +84,7 @@ pub(super) fn nodes(
             taken.join(", ")
         );
     }
-    let endpoints: Vec<_> = each.iter().map(Node::endpoint).collect();
+    let endpoints: Vec<_> = each.iter().map(|node| node.endpoint.clone()).collect();
     let mut client = match &access.certificates {
         Some(files) => Client::encrypted(&endpoints, None, Tls::read(Some(&files.ca), None)?)?,
         None => Client::new(&endpoints, None)?,
@@ -107,35 +108,24 @@ pub(super) async fn start_cluster(
     until(nodes, deadline, "all nodes respond", |report| report.silent.is_empty()).await?;
     let peers = nodes.each.iter().map(|node| node.peer.to_string()).collect();
     let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
-    let founded =
-        bootstrap(nodes, &request, deadline).await.context("cannot bootstrap the cluster")?;
+    let init = async || match nodes.client.init(&request).await {
+        // All nodes responded earlier, so the machine is just overloaded.
+        Err(error) if error.exit() == Exit::Unavailable => Err(error),
+        answered => Ok(answered),
+    };
+    let founded = match nodes.wait_until(deadline, init).await {
+        Ok(Ok(answer)) => answer.founded,
+        Ok(Err(error)) | Err(NotReady::TimedOut(error)) => {
+            return Err(error).context("cannot bootstrap the cluster");
+        }
+        Err(NotReady::Exited) => return Err(nodes.exited_at_start()),
+    };
     let report = until(nodes, deadline, "the cluster is healthy", |it| {
         // The data shards plus the meta shard.
         it.meets(Goal::Healthy) && it.shards.len() == 1 + shape.shards as usize
     })
     .await?;
     Ok(StartedCluster { report, took: started.elapsed(), founded })
-}
-
-/// Bootstraps the cluster. Returns whether it is new.
-async fn bootstrap(
-    nodes: &mut Nodes,
-    request: &InitRequest,
-    deadline: Instant,
-) -> Result<bool, ClientError> {
-    loop {
-        match nodes.client.init(request).await {
-            // All nodes responded earlier, so the machine is just overloaded.
-            Err(error)
-                if error.exit() == Exit::Unavailable
-                    && nodes.reap().is_none()
-                    && Instant::now() < deadline =>
-            {
-                sleep(POLL_INTERVAL).await;
-            }
-            founded => return Ok(founded?.founded),
-        }
-    }
 }
 
 /// Waits until the cluster reaches the goal.
@@ -145,24 +135,20 @@ async fn until(
     what: &str,
     met: impl Fn(&Report) -> bool,
 ) -> anyhow::Result<Report> {
-    loop {
-        if let Some(ended) = nodes.reap() {
-            bail!("{ended}\nthe cluster did not start; all nodes are stopped");
-        }
+    let probe = async || {
         let report = nodes.report().await;
-        if met(&report) {
-            return Ok(report);
+        if met(&report) { Ok(report) } else { Err(report.missing(Goal::Healthy).join("; ")) }
+    };
+    match nodes.wait_until(deadline, probe).await {
+        Ok(report) => Ok(report),
+        Err(NotReady::Exited) => Err(nodes.exited_at_start()),
+        Err(NotReady::TimedOut(missing)) => {
+            let tail = |DevNode { process, .. }: &DevNode| {
+                format!("\nthe end of {}:\n{}", process.log().display(), process.log_tail())
+            };
+            let tails: String = nodes.each.iter().map(tail).collect();
+            bail!("timed out after {STARTUP_TIMEOUT:?} waiting until {what}: {missing}{tails}")
         }
-        if deadline <= Instant::now() {
-            let missing = report.missing(Goal::Healthy).join("; ");
-            let words = nodes
-                .each
-                .iter()
-                .map(|node| format!("\nthe end of {}:\n{}", node.log.display(), node.log_tail()));
-            let words = words.collect::<String>();
-            bail!("timed out after {STARTUP_TIMEOUT:?} waiting until {what}: {missing}{words}");
-        }
-        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -183,13 +169,13 @@ pub(super) fn welcome(
     let seconds = raised.took.as_secs_f32();
     let mut text = format!("{}\n{verb} in {seconds:.1} s\n", raised.report.headline());
     for node in &nodes.each {
-        let (id, http, redis, peer) = (node.id, node.endpoint(), node.redis, node.peer);
-        let pid = node.pid().unwrap_or_default();
+        let (id, http, redis, peer) = (node.id, &node.endpoint, node.redis.any, node.peer);
+        let pid = node.process.pid().unwrap_or_default();
         text += &format!("\n  node {id}  {http}  redis {redis}  peer {peer}  pid {pid}");
     }
     text += &format!("\n  data    {path} ({kept})\n  logs    n1.log and so on, in that directory");
     text += "\n\nIn another terminal:\n";
-    let endpoints: Vec<_> = nodes.each.iter().map(Node::endpoint).collect();
+    let endpoints: Vec<_> = nodes.each.iter().map(|node| node.endpoint.clone()).collect();
     if endpoints != ENDPOINTS_DEFAULT {
         text += &format!("\n  export STEADFAST_ENDPOINTS={}", endpoints.join(","));
     }

@@ -1,10 +1,10 @@
-//! Reads single key presses from the terminal.
+//! Prints to the terminal, and reads single key presses from it.
 //!
 //! Only line buffering and echo are turned off: Ctrl-C still signals and output is unaffected.
 //! Reads never block (VMIN = VTIME = 0), so the terminal need not be set non-blocking, which would
 //! affect other processes that share it.
 
-use std::io::{self, IsTerminal, Stdin};
+use std::io::{self, IsTerminal, Stdin, Write};
 
 use rustix::io::Errno;
 use rustix::process::getpgrp;
@@ -12,6 +12,17 @@ use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetpgrp, tcsetattr,
 };
 use tokio::io::unix::AsyncFd;
+
+/// Prints a line, ignoring a closed output.
+pub(super) fn say(text: &str) {
+    let mut stdout = std::io::stdout().lock();
+    drop(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
+}
+
+/// Returns the name that this program was invoked by.
+pub(super) fn program_name() -> String {
+    std::env::args().next().unwrap_or_else(|| "steadfast".to_owned())
+}
 
 /// A terminal whose keys are read one by one. Dropping it restores its mode.
 #[derive(Debug)]

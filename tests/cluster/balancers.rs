@@ -3,7 +3,9 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
+
+use steadfast_cli::launch::ServerProcess;
 
 use crate::harness::{Cluster, SMALL};
 use crate::http::Client;
@@ -17,31 +19,20 @@ const MANUAL: &str = include_str!("../../docs/clients.md");
 /// A balancer. It is killed when dropped.
 struct Balancer {
     address: SocketAddr,
-    child: Child,
+    _server: ServerProcess,
 }
 
 impl Balancer {
     /// Starts a program with these settings.
     fn start(program: &str, flags: &[&str], address: SocketAddr, file: &Path) -> Self {
-        let (mut command, log) =
-            (Command::new(program), fs::File::create(file.with_extension("log")));
-        let log = log.expect("a new file");
-        let outputs = (log.try_clone().expect("a file"), log);
-        command.args(flags).stdin(Stdio::null()).stdout(outputs.0).stderr(outputs.1);
-        let child = command.spawn().unwrap_or_else(|error| panic!("{program}: {error}"));
-        let balancer = Self { address, child };
+        let mut server = ServerProcess::new(file.with_extension("log"));
+        let started = server.start(Command::new(program).args(flags));
+        started.unwrap_or_else(|error| panic!("{program}: {error}"));
         eventually(&format!("{program} passes requests on"), || {
             let answer = Client::new(address).send("GET", "/readyz", &[], b"").ok()?;
             (answer.status == 200).then_some(())
         });
-        balancer
-    }
-}
-
-impl Drop for Balancer {
-    fn drop(&mut self) {
-        self.child.kill().expect("it is a child of ours");
-        self.child.wait().expect("it is a child of ours");
+        Self { address, _server: server }
     }
 }
 

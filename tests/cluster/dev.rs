@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::harness::{Turn, turn};
 use crate::http::Client;
-use crate::process::{PROGRAM, Process, free_base};
+use crate::process::{PROGRAM, free_base};
 use crate::{eventually, within};
 
 /// How long dev may take until its cluster answers, unoptimised and beside other tests.
@@ -236,10 +236,12 @@ fn dev_that_is_killed_takes_its_nodes_along_stopped_ones_too() {
 fn a_node_whose_dev_is_gone_already_does_not_start() {
     let _turn = turn();
     let root = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Process::new(root.path(), "n1", "");
-    node.start_with(&["--parent", "1"]);
-    node.ends_saying(&["the parent process 1 has exited"]);
-    assert!(!node.data.exists(), "nothing was made");
+    let (data, mut start) = (root.path().join("n1"), Command::new(PROGRAM));
+    start.env_clear().args(["start", "--parent", "1", "--data"]).arg(&data);
+    let ended = start.output().expect("the program starts");
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert!(!ended.status.success() && said.contains("the parent process 1 has exited"), "{said}");
+    assert!(!data.exists(), "nothing was made");
 }
 
 #[test]

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use steadfast_cli::launch::block_until_ready;
 use tempfile::TempDir;
 
-use crate::eventually;
 use crate::http::{Answer, Client};
 use crate::process::{PROGRAM, Process};
+use crate::{PATIENCE, eventually};
 
 /// Small segments, so that the log rotates and snapshots within seconds.
 pub(crate) const SMALL: &str = "segment_bytes = \"16MiB\"\nsegments_max = 3\n";
@@ -76,7 +77,8 @@ impl Cluster {
         nodes.iter_mut().for_each(Process::start);
         let cluster = Self { nodes, root, _turn: turn };
         for node in &cluster.nodes {
-            eventually("the node lives", || node.answers("/livez").then_some(()));
+            let lives = || node.answers("/livez").then_some(()).ok_or("no answer at /livez");
+            block_until_ready(&[&node.server], PATIENCE, lives).expect("the node lives");
         }
         cluster
     }

@@ -2,16 +2,16 @@
 //!
 //! A node's environment: unwritable standard error, signals, other users, too few descriptors.
 
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
+use steadfast_cli::launch::{ServerProcess, free_ports, is_port_free, node_args};
 use steadfast_codec::limits::START_RESERVE_INTERVAL;
 
 use super::eventually;
@@ -22,12 +22,9 @@ use crate::within;
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_steadfast");
 
-/// Ports from which nodes get theirs: below those that the system gives to connections, so that
-/// nobody takes a node's port while the node is down.
-const PORTS: std::ops::Range<u16> = 12_000..26_000;
-/// Those of them that the data of releases names.
+/// The ports that the data of releases names. They lie below those of [`free`].
 pub(crate) const PORTS_RECORDED: std::ops::Range<u16> = 17_801..17_815;
-/// Where base ports lie: in blocks of four hundred, ten in each.
+/// Where base ports lie: above those of [`free`], in blocks of four hundred, ten in each.
 const BASES: std::ops::Range<u16> = 26_000..32_000;
 
 /// A node. It is killed when dropped.
@@ -44,8 +41,7 @@ pub(crate) struct Process {
     pub(crate) token: Option<&'static str>,
     /// Its settings file.
     config: PathBuf,
-    stderr: PathBuf,
-    child: Option<Child>,
+    pub(crate) server: ServerProcess,
 }
 
 impl Process {
@@ -53,10 +49,10 @@ impl Process {
     pub(crate) fn new(root: &Path, name: &str, settings: &str) -> Self {
         let config = root.join(format!("{name}.toml"));
         fs::write(&config, settings).expect("the temporary directory can be written");
-        let stderr = root.join(format!("{name}.stderr"));
+        let server = ServerProcess::new(root.join(format!("{name}.stderr")));
         let (data, program) = (root.join(name), PROGRAM.into());
         let (http, peer, environment) = (free(), free(), Vec::new());
-        Self { data, http, peer, program, environment, token: None, config, stderr, child: None }
+        Self { data, http, peer, program, environment, token: None, config, server }
     }
 
     /// Starts it. Its output is appended to that of its earlier processes.
@@ -78,44 +74,28 @@ impl Process {
 
     /// Starts it with unwritable output.
     pub(crate) fn start_unheard(&mut self) {
-        let full = File::options().write(true).open("/dev/full").expect("there is one");
-        self.spawn(Command::new(&self.program).env_clear(), &[], full);
+        let unheard = "exec \"$0\" \"$@\" 2>/dev/full";
+        self.run(Command::new("/bin/sh").env_clear().args(["-c", unheard, PROGRAM]), &[]);
     }
 
     fn run(&mut self, command: &mut Command, flags: &[&str]) {
-        let mut stderr =
-            File::options().create(true).append(true).open(&self.stderr).expect("a file to append");
-        writeln!(stderr, "--- start").expect("a file to append");
-        self.spawn(command, flags, stderr);
-    }
-
-    fn spawn(&mut self, command: &mut Command, flags: &[&str], stderr: File) {
-        assert!(self.child.is_none(), "it runs already");
-        let child = command
-            .args(["start", "--data"])
-            .arg(&self.data)
-            .arg("--config")
-            .arg(&self.config)
-            .args(["--http", &self.http.to_string(), "--peer", &self.peer.to_string()])
-            .args(flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(stderr)
-            .spawn();
-        self.child = Some(child.expect("the program starts"));
+        command.args(node_args(&self.data, self.http, self.peer, None));
+        command.arg("--config").arg(&self.config).args(flags);
+        self.server.annotate_log("--- start").expect("a file to append");
+        self.server.start(command).expect("the program starts");
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
+        self.server.pid().expect("it runs")
     }
 
     pub(crate) fn runs(&self) -> bool {
-        self.child.is_some()
+        !self.server.is_down()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("it runs");
-        kill_process(Pid::from_child(child), signal).expect("it is a child of ours");
+        assert!(self.runs(), "it is down");
+        self.server.signal(signal);
     }
 
     /// Freezes it, and returns once it has stopped.
@@ -135,20 +115,13 @@ impl Process {
 
     /// Kills it, as a power cut would, except that its writes stay in the system's memory.
     pub(crate) fn kill(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
-        child.kill().expect("it is a child of ours");
-        child.wait().expect("it is a child of ours");
+        self.server.kill();
     }
 
     /// Waits until it has ended by itself.
     #[track_caller]
     pub(crate) fn wait_exit(&mut self, patience: Duration) -> ExitStatus {
-        let child = self.child.as_mut().expect("it runs");
-        let ended = within(patience, "the process ends", || {
-            child.try_wait().expect("it is a child of ours")
-        });
-        self.child = None;
-        ended
+        within(patience, "the process ends", || self.server.reap())
     }
 
     /// Asks it to end, and checks that it does.
@@ -161,9 +134,7 @@ impl Process {
 
     /// Returns its output since it was last started.
     pub(crate) fn said(&self) -> String {
-        let all = fs::read(&self.stderr).unwrap_or_default();
-        let all = String::from_utf8_lossy(&all);
-        all.rsplit("--- start\n").next().unwrap_or_default().to_owned()
+        self.server.output()
     }
 
     /// Starts it, and checks that it ends with an error that has these words.
@@ -231,7 +202,7 @@ impl Process {
 
     /// Bounds the files and sockets that it may open from now on. `None`: the original limit.
     pub(crate) fn limit_files(&self, most: Option<u64>) {
-        let pid = self.child.as_ref().map(Pid::from_child);
+        let pid = Pid::from_raw(self.pid().cast_signed());
         // It has raised its limit to the inherited maximum.
         let inherited = getrlimit(Resource::Nofile);
         let limit = Rlimit { current: most.or(inherited.maximum), ..inherited };
@@ -248,8 +219,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            let said = fs::read(&self.stderr).unwrap_or_default();
-            println!("==> {}\n{}", self.stderr.display(), String::from_utf8_lossy(&said));
+            println!("==> {}\n{}", self.server.log().display(), self.server.whole_log());
         }
     }
 }
@@ -258,7 +228,7 @@ impl Drop for Process {
 /// multiple of ten, so that documents can be made to fit it.
 pub(crate) fn free_base() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let is_free = |port| is_port_free((Ipv4Addr::LOCALHOST, port).into());
     let bases = (BASES.end - BASES.start) / 400 * 10;
     let start = u16::try_from(std::process::id() % u32::from(bases)).expect("less than a port");
     loop {
@@ -272,16 +242,8 @@ pub(crate) fn free_base() -> u16 {
 
 /// Returns an address of this machine that nobody listens at.
 pub(crate) fn free() -> SocketAddr {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let ports = PORTS.end - PORTS.start;
-    let start = u16::try_from(std::process::id() % u32::from(ports)).expect("less than a port");
-    loop {
-        let offset = NEXT.fetch_add(1, Ordering::Relaxed).wrapping_add(start) % ports;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORTS.start + offset));
-        if !PORTS_RECORDED.contains(&address.port()) && TcpListener::bind(address).is_ok() {
-            return address;
-        }
-    }
+    let ip = Ipv4Addr::LOCALHOST.into();
+    SocketAddr::new(ip, free_ports(ip, 1).expect("a free port"))
 }
 
 /// Longer than a node goes without writing a file.

@@ -15,7 +15,7 @@ use self::case::Case;
 use crate::error::BenchError;
 use crate::load::{Choice, Length, Load, Outcome};
 use crate::machine::Usage;
-use crate::servers::{Disk, Fleet, Kind, Site, Spec};
+use crate::servers::{Disk, Fleet, Kind, Site, Spec, start_fleet};
 use crate::units::{self, digits3, grouped, shown};
 use crate::wire::{Protocol, Shape};
 
@@ -219,7 +219,7 @@ impl RunningServers<'_> {
     fn start(&mut self, specs: &[Spec], say: &mut impl FnMut(&str)) -> Result<(), BenchError> {
         for spec in specs {
             say(&format!("starting {}", spec.name));
-            self.fleets.push(Fleet::start(spec, &self.site)?);
+            self.fleets.push(start_fleet(spec, &self.site)?);
         }
         for fleet in &self.fleets {
             say(&format!("filling {}", fleet.name));

@@ -1,43 +1,55 @@
 //! Starts each kind of server as its documentation recommends, on loopback, with a write durable on
 //! two of three nodes before it is acknowledged.
 
-use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use steadfast_cli::api::routing::Routing;
 use steadfast_cli::command::tool;
+use steadfast_cli::launch::{free_ports, node_args};
 
-use super::process::{NOT_FOR_SERVERS, Server, Start};
-use super::{Fleet, Kind, Listener, Site, Spec, ports};
-use crate::clock::{self, Nanos};
+use super::fleet::{Fleet, Listener};
+use super::process::{BenchServer, held_command, steadfast_command};
+use super::site::Site;
+use super::spec::{Kind, Spec};
 use crate::error::BenchError;
 use crate::target::{Endpoint, Route, read_tls};
 use crate::wire::Protocol;
 use crate::{machine, units};
 
+/// Starts servers, and waits until they can be used.
+pub(crate) fn start_fleet(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
+    let (servers, listeners) = match spec.kind {
+        Kind::Steadfast => steadfast(spec, site),
+        Kind::Etcd => etcd(spec, site),
+        Kind::Redis => redis(spec, site, 2),
+        Kind::RedisAlone => redis(spec, site, 0),
+        Kind::Bare => bare(spec, site),
+    }?;
+    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
+}
+
+type Started = Result<(Vec<BenchServer>, Vec<Listener>), BenchError>;
+
 /// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
-pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
+fn steadfast(spec: &Spec, site: &Site<'_>) -> Started {
     let program =
         program(spec, "steadfast", "build it, or set its path with --with steadfast:binary=PATH")?;
-    let base = ports(4 * spec.nodes)?;
-    let at = |kind: u16| -> Vec<String> {
-        let port = |node| format!("127.0.0.1:{}", base + kind * spec.nodes + node);
-        (0..spec.nodes).map(port).collect()
-    };
-    let (http, peer, redis, cluster) = (at(0), at(1), at(2), at(3));
+    let addresses = free_addresses(4 * spec.nodes)?;
+    let nth = |kind: usize| &addresses[kind * usize::from(spec.nodes)..][..spec.nodes.into()];
+    let [http, peer, redis, cluster] = [0, 1, 2, 3].map(nth);
     let certs = site.folder(&spec.name).display().to_string();
     let (ca, mut settings) = (format!("{certs}/ca.pem"), spec.settings.clone());
     let mut connect = vec!["--endpoint".to_owned(), format!("http://{}", http[0])];
     if spec.tls {
-        command(&program, &[], &["certs", "127.0.0.1", "--dir", &certs])?;
+        run_cli(&program, &[], &["certs", "127.0.0.1", "--dir", &certs])?;
         settings.push(("STEADFAST_TLS_CA".to_owned(), ca.clone()));
         settings.push(("STEADFAST_TLS_CERT".to_owned(), format!("{certs}/127.0.0.1.pem")));
         connect = vec![format!("--endpoint=https://{}", http[0]), format!("--ca={ca}")];
     }
     let tls = spec.tls.then(|| read_tls(Some(Path::new(&ca)), None)).transpose()?;
-    let resolve = |names: &[String]| -> Result<Vec<_>, _> {
-        names.iter().map(|name| Endpoint::new(name, tls.as_ref())).collect()
+    let resolve = |addresses: &[SocketAddr]| -> Result<Vec<_>, _> {
+        addresses.iter().map(|it| Endpoint::new(&it.to_string(), tls.as_ref())).collect()
     };
     // The nodes share the cores with each other, and with the load.
     let threads = (machine::processors() / (usize::from(spec.nodes) + 1)).clamp(1, 16);
@@ -45,39 +57,35 @@ pub(super) fn steadfast(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchErro
     for node in 0..usize::from(spec.nodes) {
         let name = format!("{} n{}", spec.name, node + 1);
         let folder = site.folder(&name);
-        let mut arguments = words(&["start", "--http", &http[node], "--peer", &peer[node]]);
-        arguments.extend([OsString::from("--data"), folder.join("data").into()]);
-        let mut environment: Vec<_> =
-            // As variables, so a wrapper script can drop those that an older release does not know.
-            vec![
-                ("STEADFAST_REDIS".to_owned(), redis[node].clone()),
-                ("STEADFAST_REDIS_CLUSTER".to_owned(), cluster[node].clone()),
-                ("STEADFAST_THREADS".to_owned(), threads.to_string()),
-            ];
-        environment.extend(settings.clone());
-        let program = program.clone();
-        servers.push(Server::start(Start { name, program, arguments, environment, folder })?);
+        let mut command = steadfast_command(&program);
+        command.args(node_args(&folder.join("data"), http[node], peer[node], None));
+        // As variables, so a wrapper script can drop those that an older release does not know.
+        command.env("STEADFAST_REDIS", redis[node].to_string());
+        command.env("STEADFAST_REDIS_CLUSTER", cluster[node].to_string());
+        command.env("STEADFAST_THREADS", threads.to_string()).envs(settings.clone());
+        servers.push(BenchServer::start(name, command, &folder)?);
     }
-    let endpoints = resolve(&http)?;
+    let endpoints = resolve(http)?;
     site.until(&mut servers, "the nodes should respond", || {
         endpoints.iter().try_for_each(|node| node.ask("/livez", None, "").map(drop))
     })?;
-    let shards = spec.shards.to_string();
+    let (shards, peers) = (spec.shards.to_string(), peer.iter().map(|it| format!("--node={it}")));
+    let peers: Vec<_> = peers.collect();
     let mut init = vec!["cluster", "init", "--shards", &shards];
-    peer.iter().for_each(|peer| init.extend(["--node", peer]));
+    init.extend(peers.iter().map(String::as_str));
     init.extend(spec.eviction.iter().flat_map(|policy| ["--eviction", policy]));
-    command(&program, &connect, &init)?;
-    command(&program, &connect, &["cluster", "wait", "--for", "healthy"])?;
+    run_cli(&program, &connect, &init)?;
+    run_cli(&program, &connect, &["cluster", "wait", "--for", "healthy"])?;
     site.until(&mut servers, "every shard should have its preferred leader", || {
         settled(&endpoints[0], spec.shards)
     })?;
     let listener = |protocol, route, endpoints| Listener { protocol, route, endpoints };
     let listeners = vec![
         listener(Protocol::Http, None, endpoints),
-        listener(Protocol::Redis, Some(Route::Any), resolve(&redis)?),
-        listener(Protocol::Redis, Some(Route::Leader), resolve(&cluster)?),
+        listener(Protocol::Redis, Some(Route::Any), resolve(redis)?),
+        listener(Protocol::Redis, Some(Route::Leader), resolve(cluster)?),
     ];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
+    Ok((servers, listeners))
 }
 
 /// Returns an error until leadership is balanced.
@@ -92,17 +100,13 @@ fn settled(node: &Endpoint, shards: u32) -> Result<(), String> {
 }
 
 /// Has the command line do something. `connect`: the flags that lead to the cluster.
-fn command(program: &Path, connect: &[String], words: &[&str]) -> Result<(), BenchError> {
-    let mut command = Command::new(program);
-    command.args(words).args(connect);
-    for name in NOT_FOR_SERVERS {
-        command.env_remove(name);
-    }
+fn run_cli(program: &Path, connect: &[String], words: &[&str]) -> Result<(), BenchError> {
     let failed = |why: &str| {
         let what = format!("`steadfast {}` failed: {}", words.join(" "), units::shown(why));
         BenchError::unexpected(what, "check that `steadfast dev` works, then try again")
     };
-    let output = command.output().map_err(|error| failed(&error.to_string()))?;
+    let output = steadfast_command(program).args(words).args(connect).output();
+    let output = output.map_err(|error| failed(&error.to_string()))?;
     if output.status.success() {
         return Ok(());
     }
@@ -110,110 +114,83 @@ fn command(program: &Path, connect: &[String], words: &[&str]) -> Result<(), Ben
 }
 
 /// Starts three members of an etcd cluster.
-pub(super) fn etcd(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
+fn etcd(spec: &Spec, site: &Site<'_>) -> Started {
     let program = program(spec, "etcd", "install it: apt install etcd-server")?;
-    let base = ports(6)?;
-    let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let members: Vec<_> = (0..3).map(|n| format!("m{n}={}", url(base + 3 + n))).collect();
+    let addresses = free_addresses(6)?;
+    let url = |n: usize| format!("http://{}", addresses[n]);
+    let members: Vec<_> = (0..3).map(|n| format!("m{n}={}", url(3 + n))).collect();
     let mut servers = Vec::new();
     for n in 0..3 {
         let name = format!("{} m{n}", spec.name);
-        let folder = site.folder(&name);
-        let (client, peer) = (url(base + n), url(base + 3 + n));
-        let mut arguments = words(&["--name", &format!("m{n}")]);
-        arguments.extend([OsString::from("--data-dir"), folder.join("data").into()]);
-        arguments.extend(words(&["--initial-cluster", &members.join(",")]));
-        for (flag, url) in [("client", &client), ("peer", &peer)] {
-            arguments.extend(words(&[&format!("--listen-{flag}-urls"), url]));
-        }
-        arguments.extend(words(&["--advertise-client-urls", &client]));
-        arguments.extend(words(&["--initial-advertise-peer-urls", &peer]));
-        let (program, environment) = (program.clone(), Vec::new());
-        servers.push(Server::start(Start { name, program, arguments, environment, folder })?);
+        let (folder, client, peer) = (site.folder(&name), url(n), url(3 + n));
+        let mut command = held_command(&program);
+        command.args(["--name", &format!("m{n}"), "--data-dir"]).arg(folder.join("data"));
+        command.args(["--initial-cluster", &members.join(",")]);
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        servers.push(BenchServer::start(name, command, &folder)?);
     }
-    let names: Vec<_> = (0..3).map(|n| format!("127.0.0.1:{}", base + n)).collect();
-    let endpoints = endpoints(&names)?;
+    let endpoints = endpoints(&addresses[..3])?;
     site.until(&mut servers, "all members of etcd should be healthy", || {
         endpoints.iter().try_for_each(|member| member.ask("/health", None, "").map(drop))
     })?;
-    let listeners = vec![Listener { protocol: Protocol::Etcd, route: None, endpoints }];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
+    Ok((servers, vec![Listener { protocol: Protocol::Etcd, route: None, endpoints }]))
 }
 
 /// Starts a Redis: with replicas, all of which write each change to their disks before they answer; or alone,
 /// keeping nothing.
-pub(super) fn redis(spec: &Spec, site: &Site<'_>, replicas: u16) -> Result<Fleet, BenchError> {
+fn redis(spec: &Spec, site: &Site<'_>, replicas: u16) -> Started {
     let program = program(spec, "redis-server", "install it: apt install redis-server")?;
-    let base = ports(1 + replicas)?;
+    let addresses = free_addresses(1 + replicas)?;
     let is_kept = if replicas == 0 { "no" } else { "yes" };
     let mut servers = Vec::new();
-    for n in 0..=replicas {
+    for (n, address) in addresses.iter().enumerate() {
         let name = format!("{} r{n}", spec.name);
         let folder = site.folder(&name);
-        let port = (base + n).to_string();
-        let mut arguments = words(&["--bind", "127.0.0.1", "--port", &port, "--save", ""]);
-        arguments.extend(words(&["--appendonly", is_kept, "--appendfsync", "always"]));
-        arguments.extend(words(&["--repl-diskless-sync-delay", "0"]));
-        arguments.extend([OsString::from("--dir"), folder.clone().into()]);
+        let mut command = held_command(&program);
+        command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
+        command.args(["--appendonly", is_kept, "--appendfsync", "always"]);
+        command.args(["--repl-diskless-sync-delay", "0", "--dir"]).arg(&folder);
         if 0 < n {
-            arguments.extend(words(&["--replicaof", "127.0.0.1", &base.to_string()]));
+            command.args(["--replicaof", "127.0.0.1", &addresses[0].port().to_string()]);
         }
-        let (program, environment) = (program.clone(), Vec::new());
-        servers.push(Server::start(Start { name, program, arguments, environment, folder })?);
+        servers.push(BenchServer::start(name, command, &folder)?);
     }
-    let endpoints = endpoints(&[format!("127.0.0.1:{base}")])?;
+    let endpoints = endpoints(&addresses[..1])?;
     site.until(&mut servers, "all replicas of Redis should be online", || {
         let state = endpoints[0].ask_redis(&[b"INFO", b"replication"])?;
         let online = state.matches("state=online").count();
         if online == usize::from(replicas) { Ok(()) } else { Err(format!("{online} are")) }
     })?;
-    let listeners = vec![Listener { protocol: Protocol::Redis, route: None, endpoints }];
-    Ok(Fleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
+    Ok((servers, vec![Listener { protocol: Protocol::Redis, route: None, endpoints }]))
 }
 
 /// Starts the bare server.
-pub(super) fn bare(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
+fn bare(spec: &Spec, site: &Site<'_>) -> Started {
     let advice = "cargo build --release --workspace --example bare";
     let program = program(spec, "examples/bare", advice)?;
-    let address = format!("127.0.0.1:{}", ports(1)?);
-    let folder = site.folder(&spec.name);
-    let (arguments, environment) = (words(&[&address]), Vec::new());
-    let name = spec.name.clone();
-    let start = Start { name: name.clone(), program, arguments, environment, folder };
-    let mut servers = vec![Server::start(start)?];
-    let endpoints = endpoints(&[address])?;
+    let (addresses, mut command) = (free_addresses(1)?, held_command(&program));
+    command.arg(addresses[0].to_string());
+    let mut servers =
+        vec![BenchServer::start(spec.name.clone(), command, &site.folder(&spec.name))?];
+    let endpoints = endpoints(&addresses)?;
     site.until(&mut servers, "the bare server should respond", || {
         endpoints[0].ask("/livez", None, "").map(drop)
     })?;
-    let listeners = vec![Listener { protocol: Protocol::Http, route: None, endpoints }];
-    Ok(Fleet { name, kind: spec.kind, servers, listeners })
+    Ok((servers, vec![Listener { protocol: Protocol::Http, route: None, endpoints }]))
 }
 
-/// Gracefully restarts the last server of a steadfast fleet.
-pub(super) fn again(fleet: &mut Fleet, site: &Site<'_>) -> Result<Nanos, BenchError> {
-    let none = || BenchError::usage("only steadfast nodes can be restarted", "see --help");
-    let endpoint = fleet.listeners.first().and_then(|listener| listener.endpoints.last()).cloned();
-    let (server, endpoint) = fleet.servers.last_mut().zip(endpoint).ok_or_else(none)?;
-    if fleet.kind != Kind::Steadfast {
-        return Err(none());
-    }
-    server.stop().map_err(|error| {
-        BenchError::unexpected(format!("{} cannot be stopped: {error}", server.name()), "try again")
+/// Returns addresses with consecutive ports, so that the ports of all nodes are equally far apart.
+fn free_addresses(count: u16) -> Result<Vec<SocketAddr>, BenchError> {
+    let ip = Ipv4Addr::LOCALHOST.into();
+    let first = free_ports(ip, count).map_err(|error| {
+        BenchError::unexpected(error.to_string(), "free some ports; list them with ss -ltnp")
     })?;
-    let began = clock::now();
-    server.start_again()?;
-    site.until(std::slice::from_mut(server), "the node should be ready", || {
-        endpoint.ask("/readyz", None, "").map(drop)
-    })?;
-    Ok(clock::now() - began)
+    Ok((first..first + count).map(|port| SocketAddr::new(ip, port)).collect())
 }
 
-fn words(words: &[&str]) -> Vec<OsString> {
-    words.iter().map(OsString::from).collect()
-}
-
-fn endpoints(names: &[String]) -> Result<Vec<Endpoint>, BenchError> {
-    names.iter().map(|name| Endpoint::new(name, None)).collect()
+fn endpoints(addresses: &[SocketAddr]) -> Result<Vec<Endpoint>, BenchError> {
+    addresses.iter().map(|address| Endpoint::new(&address.to_string(), None)).collect()
 }
 
 /// Finds a program: the one that was named, one beside this, or one that is installed.

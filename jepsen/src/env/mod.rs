@@ -19,20 +19,23 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use steadfast_cli::launch::{RedisPorts, free_ports};
 use tokio::net::TcpListener;
 
-use crate::workload::{Protocol, RedisPorts};
+use crate::workload::Protocol;
 
 pub mod clock;
 pub mod disk;
 mod network;
 pub mod node;
+pub mod process;
 pub mod system;
 
 use clock::Clock;
 use disk::Disk;
 use network::{Bridge, Proxies};
-use node::{Node, Place, Process};
+use node::{Node, Place};
+use process::Process;
 use system::{
     HostChange, IP, LEDGERS, LOSETUP, Ledger, MKFS, MOUNT, NSENTER, TC, Tool, ToolError, UMOUNT,
 };
@@ -43,8 +46,6 @@ const PEER_PORT: u16 = 7401;
 /// The offset from the HTTP port to the Redis ports, the same on all nodes.
 const REDIS_DISTANCE: u16 = 200;
 const REDIS_CLUSTER_DISTANCE: u16 = 300;
-/// Loopback ports, below the ephemeral range so that none is taken while its node is down.
-const PORTS: std::ops::Range<u16> = 12_000..32_000;
 /// What an environment with namespaces cannot do without.
 pub const NEEDED: [Tool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
 
@@ -167,18 +168,20 @@ impl Env {
             let disk = Disk::make(&plan.folder, id, plan.commit_s, ledger).await?;
             let address = bridge.address(id);
             let space = format!("--net=/run/netns/{}", bridge.namespace(id));
-            nodes.push(Node::new(Place {
-                id,
-                http: (address, HTTP_PORT).into(),
-                peer: (address, PEER_PORT).into(),
-                advertise_peer: (address, PEER_PORT).into(),
-                redis: plan.redis((address, HTTP_PORT).into()),
-                data: disk.at.join("data"),
-                log: plan.log(id),
-                prefix: vec![NSENTER.path()?.into(), space.into()],
-                program: plan.program.clone(),
-                environment: plan.environment.clone(),
-            }));
+            nodes.push(Node::new(
+                Place {
+                    id,
+                    http: (address, HTTP_PORT).into(),
+                    peer: (address, PEER_PORT).into(),
+                    advertise_peer: (address, PEER_PORT).into(),
+                    redis: plan.redis((address, HTTP_PORT).into()),
+                    data: disk.at.join("data"),
+                    prefix: vec![NSENTER.path()?.into(), space.into()],
+                    program: plan.program.clone(),
+                    environment: plan.environment.clone(),
+                },
+                plan.log(id),
+            ));
             disks.push(disk);
         }
         Ok((Network::Bridge(bridge), disks, nodes))
@@ -187,30 +190,27 @@ impl Env {
     async fn make_local(plan: &Plan) -> Result<Self, EnvError> {
         let mut proxies = Proxies::default();
         let mut nodes = Vec::new();
-        // Ports are held until all are chosen, so that they differ.
-        let mut chosen = Vec::new();
-        for _ in 0..plan.nodes {
-            let (http, peer, proxy) = (listen().await?, listen().await?, listen().await?);
-            chosen.push((http, peer, proxy));
-        }
-        for (id, (http, peer, proxy)) in (1..).zip(chosen) {
-            let address = |listener: &TcpListener| {
-                listener.local_addr().map_err(|error| cannot("a port has no number", error))
-            };
-            let (http, peer, advertise_peer) = (address(&http)?, address(&peer)?, address(&proxy)?);
+        let ip = loopback(std::process::id()).into();
+        for id in 1..=plan.nodes {
+            let first = free_ports(ip, 3).map_err(|error| EnvError::Other(error.to_string()))?;
+            let [http, peer, advertise_peer] = [0, 1, 2].map(|n| SocketAddr::new(ip, first + n));
+            let proxy = TcpListener::bind(advertise_peer).await;
+            let proxy = proxy.map_err(|error| cannot("a proxy cannot listen", error))?;
             proxies.add(proxy, id, peer);
-            nodes.push(Node::new(Place {
-                id,
-                http,
-                peer,
-                advertise_peer,
-                redis: plan.redis(http),
-                data: plan.folder.join(format!("n{id}")),
-                log: plan.log(id),
-                prefix: Vec::new(),
-                program: plan.program.clone(),
-                environment: plan.environment.clone(),
-            }));
+            nodes.push(Node::new(
+                Place {
+                    id,
+                    http,
+                    peer,
+                    advertise_peer,
+                    redis: plan.redis(http),
+                    data: plan.folder.join(format!("n{id}")),
+                    prefix: Vec::new(),
+                    program: plan.program.clone(),
+                    environment: plan.environment.clone(),
+                },
+                plan.log(id),
+            ));
         }
         Ok(Self { nodes, disks: Vec::new(), network: Network::Proxies(proxies), ledger: None })
     }
@@ -218,7 +218,7 @@ impl Env {
     /// Gives each node a wall clock of its own, from its next start on.
     pub fn add_clocks(&mut self) -> Result<(), EnvError> {
         for node in &mut self.nodes {
-            node.clock = Some(Clock::new(node.place.log.with_extension("clock"))?);
+            node.clock = Some(Clock::new(node.server.log().with_extension("clock"))?);
         }
         Ok(())
     }
@@ -320,17 +320,6 @@ impl Plan {
     fn log(&self, id: u32) -> PathBuf {
         self.folder.join(format!("n{id}.log"))
     }
-}
-
-/// Listens at a port of [`PORTS`] that is free.
-async fn listen() -> Result<TcpListener, EnvError> {
-    let address = loopback(std::process::id());
-    for port in PORTS {
-        if let Ok(listener) = TcpListener::bind((address, port)).await {
-            return Ok(listener);
-        }
-    }
-    Err(EnvError::Other(format!("no port of {address} is free")))
 }
 
 /// Returns a loopback address unique to this run, so no other run takes a stopped node's port. A

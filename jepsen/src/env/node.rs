@@ -1,31 +1,24 @@
 //! One node's process: start, pause and kill.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
+use std::{fs, io};
 
-use rustix::process::{Pid, Signal, getpid, kill_process};
-use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use rustix::process::Signal;
+use steadfast_cli::launch::{RedisPorts, ServerProcess, node_args, wait_until_ready};
 
 use crate::env::clock::Clock;
-use crate::workload::RedisPorts;
+use crate::env::process::Process;
 
 /// Segments of the log. Small, so that it rotates within a run.
 const SEGMENT_ENV: (&str, &str) = ("STEADFAST_SEGMENT_BYTES", "16MiB");
 /// How long a node may take to end when it is asked to.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// The marker written to a node's log at each start.
-const START: &str = "--- start";
 /// Two fragments of the log line of a node that exits because it was removed.
 const LEFT: [&str; 2] = ["stopped", "was removed from the cluster"];
-/// Polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A node's configuration.
 #[derive(Clone, Debug)]
@@ -42,8 +35,6 @@ pub struct Place {
     pub redis: Option<RedisPorts>,
     /// Its data directory.
     pub data: PathBuf,
-    /// Where its standard error goes.
-    pub log: PathBuf,
     /// The command prefix that starts the program in its namespace.
     pub prefix: Vec<OsString>,
     /// The program.
@@ -65,30 +56,15 @@ pub struct Node {
     pub left: bool,
     /// Its wall clock, if that is not the machine's.
     pub clock: Option<Clock>,
-    state: State,
-}
-
-#[derive(Debug)]
-enum State {
-    Down,
-    Up {
-        child: Child,
-        /// It holds its connections and answers nothing.
-        paused: bool,
-    },
+    /// Its process and its log.
+    pub server: ServerProcess,
 }
 
 impl Node {
     /// Makes a node that does not run yet.
-    pub fn new(place: Place) -> Self {
-        Self {
-            place,
-            ended: Vec::new(),
-            refused: None,
-            left: false,
-            clock: None,
-            state: State::Down,
-        }
+    pub fn new(place: Place, log: PathBuf) -> Self {
+        let server = ServerProcess::new(log);
+        Self { place, ended: Vec::new(), refused: None, left: false, clock: None, server }
     }
 
     /// Returns where clients reach it.
@@ -96,22 +72,9 @@ impl Node {
         format!("http://{}", self.place.http)
     }
 
-    /// Returns whether it has no process.
-    pub fn is_down(&self) -> bool {
-        matches!(self.state, State::Down)
-    }
-
-    /// Returns whether it runs and is not paused.
-    pub fn runs(&self) -> bool {
-        matches!(self.state, State::Up { paused: false, .. })
-    }
-
     /// Returns its process, if it has one.
     pub fn process(&self) -> Option<Process> {
-        match &self.state {
-            State::Up { child, .. } => Process::find(child.id()),
-            State::Down => None,
-        }
+        Process::find(self.server.pid()?)
     }
 
     /// Records that it exited by refusing its data, which is correct behaviour.
@@ -127,217 +90,72 @@ impl Node {
     }
 
     /// Starts it, if it is down and may go on.
-    ///
-    /// It dies with the *thread* that calls this, which must therefore be the main one.
     pub fn start(&mut self) -> io::Result<()> {
-        if !self.is_down() || self.refused.is_some() {
+        if !self.server.is_down() || self.refused.is_some() {
             return Ok(());
         }
         let place = &self.place;
-        let mut log = File::options().create(true).append(true).open(&place.log)?;
-        writeln!(log, "{START}")?;
-        let mut line = place.prefix.clone();
-        line.extend([place.program.clone().into(), "start".into(), "--data".into()]);
-        line.push(place.data.clone().into());
-        let (http, peer) = (place.http.to_string(), place.peer.to_string());
-        let advertised = place.advertise_peer.to_string();
-        let parent = getpid().as_raw_nonzero().to_string();
-        let flags = [
-            ["--http", &http],
-            ["--peer", &peer],
-            ["--advertise-peer", &advertised],
-            ["--parent", &parent],
-        ];
-        line.extend(flags.concat().into_iter().map(OsString::from));
-        if let Some(RedisPorts { any, cluster }) = place.redis {
-            let flags = [format!("--redis={any}"), format!("--redis-cluster={cluster}")];
-            line.extend(flags.map(OsString::from));
-        }
-        // Addresses of a run are reached from this machine alone, loopback or not.
-        line.push("--insecure".into());
+        let line = [&place.prefix[..], &[place.program.clone().into()]].concat();
         let mut command = Command::new(&line[0]);
-        command.args(&line[1..]).env_clear().env(SEGMENT_ENV.0, SEGMENT_ENV.1);
-        command.envs(place.environment.iter().map(|(name, value)| (name, value)));
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
+        command.args(&line[1..]).args(node_args(&place.data, place.http, place.peer, place.redis));
+        // Addresses of a run are reached from this machine alone, loopback or not.
+        command.arg(format!("--advertise-peer={}", place.advertise_peer)).arg("--insecure");
+        command.env_clear().env(SEGMENT_ENV.0, SEGMENT_ENV.1).envs(place.environment.clone());
         command.envs(self.clock.iter().flat_map(Clock::environment));
-        let child = command.spawn()?;
-        if let Some(clock) = &mut self.clock {
-            clock.adopt(child.id());
+        self.server.annotate_log("--- start")?;
+        self.server.start(&mut command)?;
+        if let Some((clock, pid)) = self.clock.as_mut().zip(self.server.pid()) {
+            clock.adopt(pid);
         }
-        self.state = State::Up { child, paused: false };
         Ok(())
     }
 
-    /// Sends SIGKILL. Returns the child to wait for, if any.
-    pub fn kill_at_once(&mut self) -> Option<Child> {
+    /// Sends SIGKILL without waiting, so that several nodes can die at once.
+    pub fn send_kill(&mut self) {
         self.reap();
-        match std::mem::replace(&mut self.state, State::Down) {
-            State::Up { child, .. } => {
-                signal(&child, Signal::KILL);
-                Some(child)
-            }
-            State::Down => None,
-        }
+        self.server.signal(Signal::KILL);
     }
 
-    /// Kills it, as `kill -9` does. Returns its process, if it had one.
-    pub fn kill(&mut self) -> Option<Process> {
-        self.reap();
-        let process = self.process();
-        if let Some(mut child) = self.kill_at_once() {
-            // It fails only if the child was waited for.
-            drop(child.wait());
-        }
-        process
+    /// Kills it, as `kill -9` does.
+    pub fn kill(&mut self) {
+        self.send_kill();
+        self.server.wait();
     }
 
     /// Sends SIGSTOP. Returns its process once stopped; `None` if it exited meanwhile.
     pub async fn pause(&mut self) -> Option<Process> {
-        let State::Up { child, paused } = &mut self.state else { return None };
-        if std::mem::replace(paused, true) {
-            return None;
-        }
-        signal(child, Signal::STOP);
-        let process = self.process()?;
-        let deadline = Instant::now() + STOP_MAX;
-        while !process.is_stopped() && Instant::now() < deadline {
-            // One that was removed from the cluster ends at any time.
-            if self.reap() {
-                return None;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Some(process)
-    }
-
-    /// Resumes it, if it is paused.
-    pub fn resume(&mut self) -> bool {
-        let State::Up { child, paused } = &mut self.state else { return false };
-        let was_paused = std::mem::replace(paused, false);
-        if was_paused {
-            signal(child, Signal::CONT);
-        }
-        was_paused
+        let process = self.process().filter(|_| self.server.is_running())?;
+        self.server.pause();
+        let has_stopped = async || process.is_stopped().then_some(()).ok_or(());
+        let stopped = wait_until_ready(&[&self.server], STOP_MAX, has_stopped).await;
+        // One that was removed from the cluster ends at any time.
+        (stopped.is_ok() || !self.reap()).then_some(process)
     }
 
     /// Notices whether it has ended by itself.
     pub fn reap(&mut self) -> bool {
-        let State::Up { child, .. } = &mut self.state else { return false };
-        let Some(ended) = child.try_wait().ok().flatten() else { return false };
-        self.state = State::Down;
-        let log = fs::read(&self.place.log).unwrap_or_default();
-        if logged_removal(&String::from_utf8_lossy(&log)) {
+        let Some(status) = self.server.reap() else { return false };
+        if logged_removal(&self.server.output()) {
             self.left = true;
         } else {
-            self.ended.push(ended.to_string());
+            self.ended.push(status.to_string());
         }
         true
-    }
-
-    /// Asks it to end.
-    pub fn terminate(&mut self) {
-        self.resume();
-        if let State::Up { child, .. } = &self.state {
-            signal(child, Signal::TERM);
-        }
     }
 
     /// Waits until it has ended as it was asked to, and kills it if it does not. Returns whether it
     /// ended as it should.
     pub async fn end(&mut self) -> bool {
-        let State::Up { child, .. } = &mut self.state else { return false };
-        let deadline = Instant::now() + STOP_MAX;
-        loop {
-            if let Some(ended) = child.try_wait().ok().flatten() {
-                self.state = State::Down;
-                return ended.success();
-            }
-            if deadline < Instant::now() {
-                self.kill();
-                return false;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let has_exited = async || self.server.has_exited().then_some(()).ok_or(());
+        let in_time = wait_until_ready(&[], STOP_MAX, has_exited).await.is_ok();
+        let status = self.server.reap().filter(|_| in_time);
+        self.server.kill();
+        status.is_some_and(|status| status.success())
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
-    }
-}
-
-/// Returns whether a node said, since it was last started, that it was removed from the cluster.
-fn logged_removal(log: &str) -> bool {
-    let last = log.rsplit(START).next().unwrap_or_default();
-    last.lines().any(|line| LEFT.iter().all(|words| line.contains(words)))
-}
-
-/// Signals a child that is not reaped yet, so its pid cannot have been reused.
-fn signal(child: &Child, signal: Signal) {
-    // It fails if the child has ended, which `reap` notices.
-    let _ended = kill_process(Pid::from_child(child), signal);
-}
-
-/// Pids are reused, so a process is identified by its pid and start time.
-///
-/// A process identity that is safe against pid reuse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
-    /// Its id.
-    pub pid: u32,
-    /// When it started, in ticks since the machine did.
-    pub started: u64,
-}
-
-impl Process {
-    /// Returns the process that has this id now.
-    pub fn find(pid: u32) -> Option<Self> {
-        Some(Self { pid, started: stat(pid)?.started })
-    }
-
-    /// Returns this process.
-    pub fn own() -> Self {
-        Self::find(std::process::id()).expect("a process finds itself in /proc")
-    }
-
-    /// Returns whether it is there and not only waiting to be reaped.
-    pub fn is_alive(self) -> bool {
-        self.state().is_some_and(|state| state != 'Z')
-    }
-
-    /// Returns its state: R, S, D, T, Z...
-    pub fn state(self) -> Option<char> {
-        stat(self.pid).filter(|stat| stat.started == self.started).map(|stat| stat.state)
-    }
-
-    /// Returns whether it is stopped: state T, or t under a tracer.
-    pub fn is_stopped(self) -> bool {
-        self.state().is_some_and(|state| matches!(state, 'T' | 't'))
-    }
-
-    /// Sends it a signal, if it is still there.
-    pub fn signal(self, signal: Signal) -> bool {
-        let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
-        self.is_alive() && pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
-    }
-}
-
-/// What the system says of a process.
-struct Stat {
-    state: char,
-    started: u64,
-}
-
-fn stat(pid: u32) -> Option<Stat> {
-    parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-}
-
-/// The name, in parentheses, may hold anything; the fields are counted behind it.
-fn parse(text: &str) -> Option<Stat> {
-    let mut fields = text.rsplit_once(')')?.1.split_ascii_whitespace();
-    let state = fields.next()?.chars().next()?;
-    Some(Stat { state, started: fields.nth(18)?.parse().ok()? })
+fn logged_removal(output: &str) -> bool {
+    output.lines().any(|line| LEFT.iter().all(|words| line.contains(words)))
 }
 
 #[cfg(test)]
@@ -348,52 +166,36 @@ mod tests {
     async fn a_node_that_ends_just_then_is_not_paused() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let mut node = Node::new(Place {
+        let place = Place {
             id: 1,
             http: address,
             peer: address,
             advertise_peer: address,
             redis: None,
             data: root.path().join("data"),
-            log: root.path().join("log"),
             prefix: Vec::new(),
             program: "/bin/true".into(),
             environment: Vec::new(),
-        });
+        };
+        let mut node = Node::new(place, root.path().join("log"));
         node.start().expect("it starts");
         let process = node.process().expect("nobody has waited for it");
         let ended = tokio::time::timeout(STOP_MAX, async {
             while process.state() != Some('Z') {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         });
         ended.await.expect("it has nothing to do");
         assert_eq!(node.pause().await, None);
-        assert!(node.is_down() && node.ended.len() == 1, "{node:?}");
+        assert!(node.server.is_down() && node.ended.len() == 1, "{node:?}");
     }
 
     #[test]
     fn removed_node_is_distinguished_from_a_failed_one() {
         let left = "INFO stopped: n4 was removed from the cluster; x";
-        assert!(logged_removal(&format!("--- start\nINFO it starts\n{left}\n")));
-        // Of another node, or of the one that was here before.
+        assert!(logged_removal(&format!("INFO it starts\n{left}\n")));
+        // Of another node.
         let other = "INFO a peer is refused: n4 was removed from the cluster; x";
-        assert!(!logged_removal(&format!("--- start\n{other}\nERROR panicked\n")));
-        assert!(!logged_removal(&format!("--- start\n{left}\n--- start\nERROR panicked\n")));
-    }
-
-    #[test]
-    fn a_process_is_known_by_its_start() {
-        let own = Process::own();
-        assert!(own.is_alive());
-        assert!(!Process { started: own.started + 1, ..own }.is_alive());
-        assert!(!Process { started: own.started + 1, ..own }.signal(Signal::TERM));
-    }
-
-    #[test]
-    fn names_with_parentheses_are_skipped() {
-        let text = "7 (a) R (b) T 1 1 1 0 -1 4 0 0 0 0 0 0 0 0 20 0 1 0 4711 0 0";
-        let stat = parse(text).expect("it is well formed");
-        assert_eq!((stat.state, stat.started), ('T', 4711));
+        assert!(!logged_removal(&format!("{other}\nERROR panicked\n")));
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::env::node::Process;
+use crate::env::process::Process;
 use crate::env::{EnvError, cannot};
 use crate::history::Stopwatch;
 

@@ -49,7 +49,7 @@ impl Driver {
             | Target::All => 1,
         };
         let id = *self.corrupted.get_or_insert(asked);
-        if !self.node(id).runs() {
+        if !self.node(id).server.is_running() {
             return Ok((Active::Nothing, Value::Null));
         }
         let part = fault.part.unwrap_or(Part::Middle);
@@ -73,8 +73,6 @@ impl Driver {
 
     /// Starts a damaged node, and notes what it does.
     pub(super) async fn restart_corrupted(&mut self, id: u32) -> Result<Value, EnvError> {
-        let log = self.node(id).place.log.clone();
-        let before = fs::metadata(&log).map_or(0, |found| found.len());
         self.start(id)?;
         let endpoint = self.node(id).endpoint();
         let client = self.client(Some(endpoint));
@@ -93,9 +91,7 @@ impl Driver {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let said = fs::read(&log).unwrap_or_default();
-        let said = said.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default();
-        let said = complaints(&String::from_utf8_lossy(said));
+        let said = complaints(&self.node(id).server.output());
         let refusal = said.iter().find(|line| is_refusal(line)).cloned();
         let then = match refusal.filter(|_| then == "ended") {
             Some(line) => {
@@ -113,8 +109,7 @@ impl Driver {
         let corrupted = self.corrupted;
         for node in &mut self.env.nodes {
             if node.reap() && corrupted == Some(node.place.id) {
-                let log = fs::read(&node.place.log).unwrap_or_default();
-                let log = String::from_utf8_lossy(&log);
+                let log = node.server.whole_log();
                 let refusal = log.lines().rfind(|line| is_refusal(line));
                 refusal.into_iter().for_each(|line| node.refuse(line.to_owned()));
             }
@@ -204,7 +199,7 @@ impl Driver {
         while !self.node(id).reap() && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let ended = self.node(id).is_down();
+        let ended = self.node(id).server.is_down();
         // It was meant to.
         let how = if ended { self.node(id).ended.pop() } else { None };
         let evidence = json!({ "nodes": [id], "ended": how, "bit": ended });

@@ -133,7 +133,7 @@ impl Driver {
             self.end(i).await?;
         }
         for node in &mut self.env.nodes {
-            node.resume();
+            node.server.resume();
         }
         self.reap();
         let ids: Vec<_> = self.env.nodes.iter().map(|node| node.place.id).collect();

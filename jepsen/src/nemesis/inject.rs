@@ -12,7 +12,8 @@ use steadfast_cli::client::Client;
 use tokio::time::Instant;
 
 use crate::env::disk::{Disk, How, Lost};
-use crate::env::node::{Node, Process};
+use crate::env::node::Node;
+use crate::env::process::Process;
 use crate::env::system::{fail_syncs, slow_syncs};
 use crate::env::{EnvError, Link};
 use crate::history::{Function, Kind, Recorder};
@@ -108,7 +109,7 @@ impl Driver {
             }
             Active::Paused(nodes) => {
                 let went_on: Vec<_> =
-                    nodes.into_iter().filter(|&id| self.node(id).resume()).collect();
+                    nodes.into_iter().filter(|&id| self.node(id).server.resume()).collect();
                 Ok(json!({ "nodes": went_on }))
             }
             Active::Cut(links, held) => {
@@ -157,17 +158,15 @@ impl Driver {
 
     /// Kills nodes, all at once.
     pub(super) fn kill_at_once(&mut self, nodes: &[u32]) {
-        let dying: Vec<Child> =
-            nodes.iter().filter_map(|&id| self.node(id).kill_at_once()).collect();
+        nodes.iter().for_each(|&id| self.node(id).send_kill());
         // A traced process dies only as fast as its tracer allows.
         for active in self.active_mut() {
             if let Active::Slowed(tracers) = active {
                 heal_slow_syncs(std::mem::take(tracers));
             }
         }
-        for mut child in dying {
-            // It fails only if the child was waited for.
-            drop(child.wait());
+        for &id in nodes {
+            self.node(id).server.wait();
         }
     }
 
@@ -228,7 +227,7 @@ impl Driver {
 
     async fn take_snapshots(&self) -> Vec<Value> {
         let mut taken = Vec::new();
-        for node in self.env.nodes.iter().filter(|node| node.runs()) {
+        for node in self.env.nodes.iter().filter(|node| node.server.is_running()) {
             let Some(client) = self.client(Some(node.endpoint())) else { continue };
             for shard in 1..=self.shards {
                 // One that is refused is not counted.
@@ -298,7 +297,7 @@ impl Driver {
         let node = self.node(id);
         node.reap();
         // As intended: a node that continued would not know what is on its disk.
-        let ended = if node.is_down() { node.ended.pop() } else { None };
+        let ended = if node.server.is_down() { node.ended.pop() } else { None };
         self.start(id)?;
         Ok(json!({ "nodes": [id], "ended": ended, "bit": ended.is_some() }))
     }
@@ -317,7 +316,7 @@ fn heal_slow_syncs(children: Vec<Child>) -> Value {
 impl Driver {
     /// Resolves a target to the machines that are up.
     pub(super) async fn resolve(&self, target: Target) -> Vec<u32> {
-        let is_up = |id: &u32| self.env.nodes[*id as usize - 1].runs();
+        let is_up = |id: &u32| self.env.nodes[*id as usize - 1].server.is_running();
         let mut meant = self.meant(target).await;
         meant.retain(is_up);
         // One is as good as another.
@@ -330,7 +329,7 @@ impl Driver {
 
     /// Returns whether any node of the cluster is up.
     pub(in crate::nemesis) fn is_any_up(&self) -> bool {
-        self.members().into_iter().any(|id| self.env.nodes[id as usize - 1].runs())
+        self.members().into_iter().any(|id| self.env.nodes[id as usize - 1].server.is_running())
     }
 
     pub(super) async fn meant(&self, target: Target) -> Vec<u32> {

@@ -73,7 +73,8 @@ impl Driver {
         change: Option<MemberChange>,
     ) -> (Active, Value) {
         let (members, spares) = (self.members(), self.spares());
-        let spare = spares.into_iter().find(|id| self.env.nodes[*id as usize - 1].runs());
+        let spare =
+            spares.into_iter().find(|id| self.env.nodes[*id as usize - 1].server.is_running());
         let node = self.machines[hit as usize - 1].node();
         let Some(node) = node else { return (Active::Nothing, Value::Null) };
         use MemberChange::{Drain, Grow, Replace, ReplaceDead, Shrink};

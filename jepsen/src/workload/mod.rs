@@ -22,7 +22,6 @@
 //!   connection HTTP requests and their outcomes         redis       the same for the Redis protocol
 //! ```
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -31,6 +30,7 @@ use steadfast_cli::api::slot;
 use steadfast_cli::client::kv::Condition;
 use steadfast_cli::client::token::Token;
 use steadfast_cli::client::{Client, ClientError};
+use steadfast_cli::launch::RedisPorts;
 use tokio::task::JoinSet;
 
 use crate::history::{Mode, Recorder};
@@ -329,15 +329,6 @@ pub struct Machine {
     pub redis: Option<RedisPorts>,
     /// The id of its node; 0, which is no id: it belongs to no cluster.
     node: Arc<AtomicU32>,
-}
-
-/// Where a node serves clients that speak the Redis protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RedisPorts {
-    /// Those that ask any node.
-    pub any: SocketAddr,
-    /// Those of Redis Cluster, which ask the leader.
-    pub cluster: SocketAddr,
 }
 
 impl Machine {

@@ -1,0 +1,125 @@
+//! Which servers to start, as the command line names them: `etcd`, `steadfast:shards=1,nodes=1`.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// What servers are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Steadfast,
+    Etcd,
+    /// A primary with two replicas that write all to their disks before they answer.
+    Redis,
+    /// One that keeps nothing.
+    RedisAlone,
+    /// `examples/bare.rs`: HTTP and a map, and nothing else.
+    Bare,
+}
+
+/// Servers to start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Spec {
+    /// As it was typed.
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
+    /// The program, if it is not the one that is found by itself.
+    pub(crate) binary: Option<PathBuf>,
+    pub(crate) shards: u32,
+    pub(crate) nodes: u16,
+    /// Whether clients and nodes speak TLS.
+    pub(crate) tls: bool,
+    /// The cluster's eviction policy.
+    pub(crate) eviction: Option<String>,
+    /// What else nodes are told, as variables of their environment.
+    pub(crate) settings: Vec<(String, String)>,
+}
+
+impl FromStr for Spec {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, settings) = text.split_once(':').unwrap_or((text, ""));
+        let kind = match name {
+            "steadfast" => Kind::Steadfast,
+            "etcd" => Kind::Etcd,
+            "redis" => Kind::Redis,
+            "bare" => Kind::Bare,
+            _ => return Err("it must be steadfast, etcd, redis or bare".to_owned()),
+        };
+        let mut spec = Self {
+            name: text.to_owned(),
+            kind,
+            binary: None,
+            shards: 6,
+            nodes: 3,
+            tls: false,
+            eviction: None,
+            settings: Vec::new(),
+        };
+        for setting in settings.split(',').filter(|it| !it.is_empty()) {
+            let (key, value) =
+                setting.split_once('=').ok_or("write settings as shards=6,nodes=3")?;
+            let no_number = |_| format!("{key} is a number");
+            match key {
+                "binary" => spec.binary = Some(value.into()),
+                _ if kind != Kind::Steadfast => {
+                    return Err(format!("{} takes only binary=PATH", kind.name()));
+                }
+                "shards" => spec.shards = value.parse().map_err(no_number)?,
+                "tls" => spec.tls = value.parse().or(Err("tls must be true or false"))?,
+                "eviction" => spec.eviction = Some(value.to_owned()),
+                "nodes" => spec.nodes = value.parse().map_err(no_number)?,
+                _ => {
+                    let variable = format!("STEADFAST_{}", key.to_ascii_uppercase());
+                    spec.settings.push((variable, value.to_owned()));
+                }
+            }
+        }
+        if spec.shards == 0 || !matches!(spec.nodes, 1 | 3..=9) {
+            return Err("nodes must be 1, or 3 to 9, and shards at least 1".to_owned());
+        }
+        Ok(spec)
+    }
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Steadfast => "steadfast",
+            Self::Etcd => "etcd",
+            Self::Redis | Self::RedisAlone => "redis",
+            Self::Bare => "bare",
+        }
+    }
+}
+
+impl Spec {
+    /// Returns what has to be started for this: Redis is measured in two forms, by what is asked of it.
+    pub(crate) fn each(self) -> Vec<Self> {
+        if self.kind != Kind::Redis {
+            return vec![self];
+        }
+        let alone =
+            Self { name: format!("{} alone", self.name), kind: Kind::RedisAlone, ..self.clone() };
+        vec![self, alone]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_named_with_their_settings() {
+        let spec: Spec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB".parse().expect("good");
+        assert_eq!((spec.shards, spec.nodes), (48, 1));
+        assert_eq!(spec.settings, [("STEADFAST_SEGMENT_BYTES".to_owned(), "16MiB".to_owned())]);
+        let redis: Spec = "redis:binary=/opt/redis".parse().expect("good");
+        assert_eq!(redis.each().len(), 2);
+        for bad in
+            ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"]
+        {
+            assert!(bad.parse::<Spec>().is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The command line of a node that dies with its parent.
+
+use std::ffi::OsString;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+
+/// Where a node serves the Redis protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RedisPorts {
+    /// For clients that ask any node.
+    pub any: SocketAddr,
+    /// For clients of Redis Cluster, which ask the leader.
+    pub cluster: SocketAddr,
+}
+
+/// Returns the arguments of `steadfast start`.
+///
+/// The node dies with the *thread* that starts it, which must therefore outlive it.
+pub fn node_args(
+    data: &Path,
+    http: SocketAddr,
+    peer: SocketAddr,
+    redis: Option<RedisPorts>,
+) -> Vec<OsString> {
+    let mut addresses = vec![("--http", http), ("--peer", peer)];
+    if let Some(RedisPorts { any, cluster }) = redis {
+        addresses.extend([("--redis", any), ("--redis-cluster", cluster)]);
+    }
+    let mut args = vec!["start".into(), "--data".into(), data.into()];
+    args.extend(["--parent".into(), std::process::id().to_string().into()]);
+    for (flag, address) in addresses {
+        args.extend([flag.into(), address.to_string().into()]);
+    }
+    args
+}
+
+/// Has the kernel kill this process when its parent dies. SIGKILL ends even a stopped process.
+pub fn die_with_parent(parent: i32) -> io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent) {
+        return Err(io::Error::other(format!("the parent process {parent} has exited")));
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! One dev node: its addresses, its files and its process.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
+
+use steadfast_cli::launch::{RedisPorts, ServerProcess, is_port_free, node_args};
+
+use crate::certs::LocalCertificates;
+
+/// Settings that the user's environment overrides.
+const DEFAULTS: [(&str, &str); 2] = [
+    // Log segments are zero-filled on creation, which dominates the first start.
+    ("STEADFAST_SEGMENT_BYTES", "16MiB"),
+    // The nodes share the cores of one machine, with each other and with their clients.
+    ("STEADFAST_THREADS", "1"),
+];
+
+/// Credentials for clients and for peers.
+#[derive(Debug)]
+pub(super) struct Access {
+    pub(super) token_file: Option<PathBuf>,
+    pub(super) certificates: Option<LocalCertificates>,
+}
+
+#[derive(Debug)]
+pub(super) struct DevNode {
+    pub(super) id: u16,
+    pub(super) endpoint: String,
+    http: SocketAddr,
+    pub(super) peer: SocketAddr,
+    pub(super) redis: RedisPorts,
+    pub(super) process: ServerProcess,
+    command: Command,
+    /// How it last ended, unless it was killed.
+    exit: Option<ExitStatus>,
+}
+
+impl DevNode {
+    /// Makes node `id`, which does not run yet.
+    pub(super) fn new(
+        id: u16,
+        place: &Path,
+        base_port: u16,
+        program: &Path,
+        access: &Access,
+    ) -> Self {
+        let at = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + offset + id));
+        let (http, peer, redis) = (at(0), at(100), RedisPorts { any: at(200), cluster: at(300) });
+        let mut command = Command::new(program);
+        command.args(node_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
+        command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
+        if let Some(file) = &access.token_file {
+            command.arg("--token-file").arg(file);
+        }
+        if let Some(LocalCertificates { ca, node }) = &access.certificates {
+            command.arg("--tls-cert").arg(node).arg("--tls-ca").arg(ca);
+        }
+        command.envs(DEFAULTS.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+        let scheme = if access.certificates.is_some() { "https" } else { "http" };
+        let endpoint = format!("{scheme}://{http}");
+        let process = ServerProcess::new(place.join(format!("n{id}.log")));
+        Self { id, endpoint, http, peer, redis, process, command, exit: None }
+    }
+
+    /// Names its ports that are already in use.
+    pub(super) fn ports_taken(&self) -> impl Iterator<Item = String> {
+        let ports = [
+            (self.http, "clients"),
+            (self.peer, "its peers"),
+            (self.redis.any, "Redis clients"),
+            (self.redis.cluster, "Redis cluster clients"),
+        ];
+        let taken = ports.into_iter().filter(|(address, _)| !is_port_free(*address));
+        taken.map(|(address, what)| {
+            format!("port {} (node {}, for {what})", address.port(), self.id)
+        })
+    }
+
+    pub(super) fn start(&mut self) -> io::Result<()> {
+        self.process.start(&mut self.command)?;
+        self.exit = None;
+        Ok(())
+    }
+
+    /// Returns what to say if it has exited by itself.
+    pub(super) fn reap(&mut self) -> Option<String> {
+        let exit = self.process.reap()?;
+        self.exit = Some(exit);
+        let (id, log, tail) = (self.id, self.process.log().display(), self.process.log_tail());
+        Some(format!("node {id} exited unexpectedly: {exit}. The end of {log}:\n{tail}"))
+    }
+
+    /// Says why a node does not answer.
+    pub(super) fn outage(&self) -> String {
+        match self.exit {
+            Some(exit) => format!("exited ({exit}), r restarts it"),
+            None if self.process.is_paused() => "paused, p resumes it".to_owned(),
+            None => "killed, r restarts it".to_owned(),
+        }
+    }
+}
