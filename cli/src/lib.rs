@@ -8,13 +8,16 @@
 //! ```
 //!
 //! Each layer uses only those below it. The server uses `api` too, so that the two ends cannot
-//! disagree. Beside them, `launch` runs servers on this machine for the tools.
+//! disagree. Beside them, for the tools: `launch` runs servers on this machine, and `html` draws
+//! reports.
 
 pub mod api;
 pub mod client;
 #[cfg(feature = "commands")]
 pub mod command;
 pub mod exit;
+#[cfg(feature = "commands")]
+pub mod html;
 #[cfg(feature = "commands")]
 pub mod launch;
 #[cfg(feature = "commands")]

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::Range;
+
+use steadfast_cli::html::{self, Axis, Plot, escape, legend, section};
 
 use crate::checker::{CounterExample, Finding, Results, Verdict};
 use crate::history::{Account, Fault, Function, History, Operation, Outcome, Value, faults};
@@ -12,39 +15,36 @@ const STYLE: &str = include_str!("report.css");
 pub fn html(history: &History, results: &Results, run: &serde_json::Value) -> String {
     let faults = faults(history);
     let word = results.verdict.word();
-    let mut page = format!(
-        "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
-         <meta name=\"color-scheme\" content=\"light dark\">\
-         <title>{word}: steadfast jepsen</title><style>{STYLE}</style></head><body><main>\
-         <header class=\"{word}\"><h1>{word}</h1><p>{}</p>{}</header>",
-        summary(history, &faults),
-        about(run)
-    );
+    let (summary, about) = (summary(history, &faults), about(run));
+    let mut page =
+        format!("<header class=\"{word}\"><h1>{word}</h1><p>{summary}</p>{about}</header>");
     page += &checkers(results);
     for finding in &results.findings {
         if let Verdict::Invalid(found) = &finding.verdict {
             page += &violation(history, &faults, finding, found);
         }
     }
-    let mut section = |title: &str, legend: &str, svg: &str| {
-        write!(page, "<section><h2>{title}</h2><p class=\"legend\">{legend}</p>{svg}</section>")
-            .expect("text takes text");
-    };
-    let ends = "<i class=\"ok\"></i>acknowledged <i class=\"fail\"></i>refused \
-                <i class=\"info\"></i>unknown <i class=\"shade\"></i>fault";
-    section("Operations a second", ends, &rates(history, &faults));
-    let curves = "<i class=\"median\"></i>median <i class=\"most\"></i>99 of 100 \
-                  <i class=\"longest\"></i>longest, of acknowledged operations";
-    section("Latency", curves, &latencies(history, &faults));
+    let ends = legend([
+        ("ok", "acknowledged"),
+        ("fail", "refused"),
+        ("info", "unknown"),
+        ("fault", "fault"),
+    ]);
+    page += &section("Operations a second", &ends, &rates(history, &faults));
+    let curves = [
+        ("p50", "median"),
+        ("p99", "99 of 100"),
+        ("slowest", "longest, of acknowledged operations"),
+    ];
+    page += &section("Latency", &legend(curves), &latencies(history, &faults));
     if let Some(svg) = leaders(history, &faults) {
-        section("Leaders", "who led each shard, as answers say", &svg);
+        page += &section("Leaders", "who led each shard, as answers say", &svg);
     }
-    section("Clients", ends, &clients(history, &faults));
+    page += &section("Clients", &ends, &clients(history, &faults));
     if !faults.is_empty() {
-        section("Faults", "", &fault_table(&faults));
+        page += &section("Faults", "", &fault_table(&faults));
     }
-    page + "</main></body></html>\n"
+    html::page(&format!("{word}: steadfast jepsen"), STYLE, &page)
 }
 
 /// What tells this run from others: what was asked for, of which build, and what was skipped.
@@ -78,7 +78,7 @@ fn about(run: &serde_json::Value) -> String {
         lines.push(format!("skipped, which is not passed: {name}: {}", text(why)));
     }
     let lines = lines.iter().filter(|line| !line.is_empty());
-    lines.map(|line| format!("<p>{}</p>", escaped(line))).collect()
+    lines.map(|line| format!("<p>{}</p>", escape(line))).collect()
 }
 
 fn summary(history: &History, faults: &[Fault]) -> String {
@@ -103,8 +103,8 @@ fn checkers(results: &Results) -> String {
             Verdict::Invalid(found) => found.why.clone(),
             Verdict::Unknown(why) => why.clone(),
         };
-        let (word, grounds) = (finding.verdict.word(), escaped(&finding.grounds));
-        let why = if why.is_empty() { why } else { format!("<b>{}</b><br>", escaped(&why)) };
+        let (word, grounds) = (finding.verdict.word(), escape(&finding.grounds));
+        let why = if why.is_empty() { why } else { format!("<b>{}</b><br>", escape(&why)) };
         write!(
             rows,
             "<tr><th>{}</th><td><span class=\"verdict {word}\">{word}</span></td>\
@@ -113,7 +113,7 @@ fn checkers(results: &Results) -> String {
         )
         .expect("text takes text");
     }
-    format!("<section><h2>Checkers</h2><table>{rows}</table></section>")
+    section("Checkers", "", &format!("<table>{rows}</table>"))
 }
 
 fn violation(
@@ -122,12 +122,12 @@ fn violation(
     finding: &Finding,
     found: &CounterExample,
 ) -> String {
-    let key = found.key.as_ref().map_or_else(String::new, |key| format!("{}: ", escaped(key)));
+    let key = found.key.as_ref().map_or_else(String::new, |key| format!("{}: ", escape(key)));
     let minimal = if found.minimal { "none can be left out" } else { "not the fewest" };
     let mut text = format!(
         "<section class=\"violation\"><h2>{}: {key}{}</h2>",
         finding.checker,
-        escaped(&found.why)
+        escape(&found.why)
     );
     if let Some(svg) = counter_example(history, faults, found) {
         let count = found.operations.len();
@@ -135,7 +135,7 @@ fn violation(
             .expect("text takes text");
         for &place in &found.operations {
             let line = describe(history, &history.operations[place]);
-            text += &format!("{}\n", escaped(&line));
+            text += &format!("{}\n", escape(&line));
         }
         text += "</pre>";
     }
@@ -145,7 +145,6 @@ fn violation(
 fn fault_table(faults: &[Fault]) -> String {
     let mut rows = String::new();
     for fault in faults {
-        let nodes: Vec<String> = fault.nodes.iter().map(|node| format!("n{node}")).collect();
         let until = fault.until_ns.map_or_else(|| "not healed".to_owned(), ms);
         let bit = match fault.bit {
             Some(true) => "bit",
@@ -155,8 +154,8 @@ fn fault_table(faults: &[Fault]) -> String {
         write!(
             rows,
             "<tr><th>{}</th><td>{}</td><td>{} to {until} ms</td><td>{bit}</td></tr>",
-            escaped(&fault.name),
-            nodes.join(" "),
+            escape(&fault.name),
+            node_names(fault),
             ms(fault.from_ns)
         )
         .expect("text takes text");
@@ -164,12 +163,16 @@ fn fault_table(faults: &[Fault]) -> String {
     format!("<table>{rows}</table>")
 }
 
+fn node_names(fault: &Fault) -> String {
+    fault.nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ")
+}
+
 /// How many points a curve has.
 const POINTS: u64 = 120;
 /// How many operations the picture of all clients shows at most.
 const BARS_MAX: usize = 4_000;
-const ROW: f64 = 12.0;
-const NAMED_ROW: f64 = 24.0;
+/// The whole height of a plot, whatever its axis.
+const TOP_TO_BOTTOM: Range<f64> = f64::NEG_INFINITY..f64::INFINITY;
 
 fn class(operation: &Operation) -> &'static str {
     match operation.outcome {
@@ -180,9 +183,7 @@ fn class(operation: &Operation) -> &'static str {
 }
 
 /// Operations a second, by how they ended.
-#[expect(clippy::cast_precision_loss, reason = "a drawing has few places")]
 fn rates(history: &History, faults: &[Fault]) -> String {
-    let mut plot = Plot::new(0, history.last_ns, 150.0);
     let width_ns = (history.last_ns / POINTS).max(1);
     let mut counts: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for operation in &history.operations {
@@ -193,24 +194,21 @@ fn rates(history: &History, faults: &[Fault]) -> String {
     }
     let per_second = 1e9 / width_ns as f64;
     let most = counts.values().flatten().max().copied().unwrap_or(1).max(1) as f64;
-    plot.shade(faults);
-    plot.name(faults);
-    for part in [0.0, 0.5, 1.0] {
-        plot.rule(part, &format!("{:.0}/s", most * part * per_second));
-    }
+    let mut plot =
+        curves(history, faults, Axis::linear(most * per_second, |at| format!("{at:.0}/s")));
     for (class, curve) in counts {
         // The last is what is left beyond the whole points.
         let points = curve.iter().zip(0..POINTS);
-        let points = points.map(|(count, i)| (i * width_ns, Some(*count as f64 / most)));
-        plot.line(class, &points.collect::<Vec<_>>());
+        plot.line(
+            class,
+            points.map(|(count, i)| Some((seconds(i * width_ns), *count as f64 * per_second))),
+        );
     }
-    plot.finish()
+    plot.to_svg()
 }
 
 /// How long acknowledged operations took: the median, 99 of 100, and the longest.
-#[expect(clippy::cast_precision_loss, reason = "a drawing has few places")]
 fn latencies(history: &History, faults: &[Fault]) -> String {
-    let mut plot = Plot::new(0, history.last_ns, 150.0);
     let width_ns = (history.last_ns / POINTS).max(1);
     let mut took: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for operation in &history.operations {
@@ -219,25 +217,12 @@ fn latencies(history: &History, faults: &[Fault]) -> String {
         took.entry(end.time_ns / width_ns).or_default().push(one_us.max(10));
     }
     took.values_mut().for_each(|all| all.sort_unstable());
-    // From 10 us to 10 s, by powers of ten.
-    let part = |us: u64| ((us as f64).log10() - 1.0) / 6.0;
-    plot.shade(faults);
-    plot.name(faults);
-    for (us, label) in [(10, "10us"), (100, "0.1ms"), (1_000, "1ms"), (10_000, "10ms")] {
-        plot.rule(part(us), label);
+    let mut plot = curves(history, faults, Axis::latency(10.0, 1e7));
+    for (class, per_cent) in [("slowest", 100), ("p99", 99), ("p50", 50)] {
+        let us = |all: &Vec<u64>| all[(all.len() - 1) * per_cent / 100] as f64;
+        plot.line(class, (0..POINTS).map(|i| Some((seconds(i * width_ns), us(took.get(&i)?)))));
     }
-    for (us, label) in [(100_000, "0.1s"), (1_000_000, "1s"), (10_000_000, "10s")] {
-        plot.rule(part(us), label);
-    }
-    for (class, per_cent) in [("longest", 100), ("most", 99), ("median", 50)] {
-        let points = (0..POINTS).map(|i| {
-            let all = took.get(&i).filter(|all| !all.is_empty());
-            let one = all.map(|all| all[(all.len() - 1) * per_cent / 100]);
-            (i * width_ns, one.map(part))
-        });
-        plot.line(class, &points.collect::<Vec<_>>());
-    }
-    plot.finish()
+    plot.to_svg()
 }
 
 /// Who led each shard, by the terms of answers.
@@ -254,23 +239,21 @@ fn leaders(history: &History, faults: &[Fault]) -> Option<String> {
     if seen.is_empty() {
         return None;
     }
-    let whole = height(seen.len(), 22.0);
-    let mut plot = Plot::new(0, history.last_ns, whole);
-    plot.shade(faults);
-    let mut y = 3.0;
-    for (shard, terms) in seen {
-        plot.rule(1.0 - (y + 8.0) / whole, &format!("s{shard}"));
+    let names = seen.keys().enumerate().map(|(row, shard)| (row as f64 + 0.5, format!("s{shard}")));
+    let count = seen.len() as f64;
+    let mut plot =
+        timeline(0..history.last_ns, faults, Axis::marked(count..0.0, names), count * 22.0);
+    for (row, (shard, terms)) in seen.into_iter().enumerate() {
         for (term, (from_ns, until_ns)) in terms {
-            let class = format!("leader n{}", term.node % 8);
+            let (span, row) = (seconds(from_ns)..seconds(until_ns), row_span(row));
             let title = format!("shard {shard}: node {} leads in term {term}", term.node);
-            plot.bar(&class, (from_ns, until_ns), (y, 16.0), &title);
-            if 24.0 < plot.x(until_ns) - plot.x(from_ns) {
-                plot.text(from_ns, y + 12.0, &format!("n{}", term.node));
+            plot.bar(&format!("leader n{}", term.node % 8), &span, &row, &title);
+            if 24.0 < plot.width(&span) {
+                plot.text("mark", span.start, row.start, &format!("n{}", term.node));
             }
         }
-        y += 22.0;
     }
-    Some(plot.finish())
+    Some(plot.to_svg())
 }
 
 /// What the clients were at. A new client takes the row of one that is done.
@@ -291,15 +274,12 @@ fn clients(history: &History, faults: &[Fault]) -> String {
             bars.push((operation, until_ns, row));
         }
     }
-    let mut plot = Plot::new(0, history.last_ns, height(rows.len().max(1), ROW));
-    plot.shade(faults);
+    let count = rows.len().max(1) as f64;
+    let mut plot = timeline(0..history.last_ns, faults, Axis::marked(count..0.0, []), count * 12.0);
     for (operation, until_ns, row) in bars {
-        let time = (operation.call.time_ns, until_ns);
-        let class = format!("op {}", class(operation));
-        let title = describe(history, operation);
-        plot.bar(&class, time, (height(row, ROW) + 1.0, ROW - 2.0), &title);
+        draw_operation(&mut plot, history, operation, until_ns, row);
     }
-    plot.finish()
+    plot.to_svg()
 }
 
 /// The operations of a counter-example, each in a row.
@@ -310,167 +290,76 @@ fn counter_example(history: &History, faults: &[Fault], found: &CounterExample) 
     let last = shown.iter().map(|operation| operation.end().unwrap_or(operation.call).time_ns);
     let until_ns = last.max()?;
     let margin_ns = (until_ns - from_ns) / 20 + 1_000;
-    let span = (from_ns.saturating_sub(margin_ns), until_ns + 4 * margin_ns);
-    let mut plot = Plot::new(span.0, span.1, height(shown.len(), NAMED_ROW));
-    plot.shade(faults);
+    let span_ns = from_ns.saturating_sub(margin_ns)..until_ns + 4 * margin_ns;
+    let count = shown.len() as f64;
+    let mut plot = timeline(span_ns, faults, Axis::marked(count..0.0, []), count * 20.0);
     for (row, operation) in shown.into_iter().enumerate() {
         // One that is open goes on.
         let is_open = class(operation) == "info";
-        let end_ns = operation.end().filter(|_| !is_open).map_or(span.1, |end| end.time_ns);
-        let y = height(row, NAMED_ROW);
-        let bar = format!("op {}", class(operation));
-        let title = describe(history, operation);
-        plot.bar(&bar, (operation.call.time_ns, end_ns), (y + 1.0, NAMED_ROW - 2.0), &title);
+        let end_ns = operation.end().filter(|_| !is_open).map_or(u64::MAX, |end| end.time_ns);
+        draw_operation(&mut plot, history, operation, end_ns, row);
         let seen = operation.answer().map_or(&operation.value, |answer| &answer.value);
         let text = format!("{} {}", operation.function.word(), value(seen));
-        plot.text(operation.call.time_ns, y + 16.0, &text);
+        plot.text("mark", seconds(operation.call.time_ns), row_span(row).start, &text);
     }
-    Some(plot.finish())
+    Some(plot.to_svg())
 }
 
-fn height(rows: usize, row: f64) -> f64 {
-    f64::from(u32::try_from(rows).unwrap_or(u32::MAX)) * row
-}
-
-const WIDTH: f64 = 1_000.0;
-const LEFT: f64 = 56.0;
-const RIGHT: f64 = 24.0;
-const TOP: f64 = 8.0;
-const BOTTOM: f64 = 22.0;
-
-/// A drawing of a span of time.
-#[derive(Debug)]
-struct Plot {
-    from_ns: u64,
+fn draw_operation(
+    plot: &mut Plot,
+    history: &History,
+    operation: &Operation,
     until_ns: u64,
-    /// Of what is drawn in, without margins.
-    height: f64,
-    body: String,
+    row: usize,
+) {
+    let span = seconds(operation.call.time_ns)..seconds(until_ns);
+    plot.bar(
+        &format!("op {}", class(operation)),
+        &span,
+        &row_span(row),
+        &describe(history, operation),
+    );
 }
 
-impl Plot {
-    fn new(from_ns: u64, until_ns: u64, height: f64) -> Self {
-        let until_ns = until_ns.max(from_ns + 1_000);
-        Self { from_ns, until_ns, height, body: String::new() }
-    }
-
-    #[expect(clippy::cast_precision_loss, reason = "a drawing has few places")]
-    fn x(&self, at_ns: u64) -> f64 {
-        let at_ns = at_ns.clamp(self.from_ns, self.until_ns);
-        let part = (at_ns - self.from_ns) as f64 / (self.until_ns - self.from_ns) as f64;
-        LEFT + part * (WIDTH - LEFT - RIGHT)
-    }
-
-    /// From the height of a part of the whole, 0 at the bottom.
-    fn y(&self, part: f64) -> f64 {
-        TOP + (1.0 - part.clamp(0.0, 1.0)) * self.height
-    }
-
-    /// Adds SVG.
-    fn add(&mut self, svg: &str) {
-        self.body.push_str(svg);
-    }
-
-    /// Shades the faults.
-    fn shade(&mut self, faults: &[Fault]) {
-        for fault in faults {
-            let until_ns = fault.until_ns.unwrap_or(self.until_ns);
-            if until_ns < self.from_ns || self.until_ns < fault.from_ns {
-                continue;
-            }
-            let (x, height) = (self.x(fault.from_ns), self.height);
-            let width = (self.x(until_ns) - x).max(1.5);
-            let nodes: Vec<String> = fault.nodes.iter().map(|node| format!("n{node}")).collect();
-            let title = escaped(&format!("{} {}", fault.name, nodes.join(" ")));
-            self.add(&format!(
-                "<rect class=\"fault\" x=\"{x:.1}\" y=\"{TOP}\" width=\"{width:.1}\" \
-                 height=\"{height}\"><title>{title}</title></rect>"
-            ));
+/// Returns a plot of a span of time, in which the faults are shaded.
+fn timeline(span_ns: Range<u64>, faults: &[Fault], y: Axis, height: f64) -> Plot {
+    let span = seconds(span_ns.start)..seconds(span_ns.end.max(span_ns.start + 1_000));
+    let mut plot = Plot::new(Axis::seconds(span.clone()), y, height);
+    for fault in faults {
+        let lasts = fault_span(fault);
+        if span.start <= lasts.end && lasts.start <= span.end {
+            plot.bar(
+                "fault",
+                &lasts,
+                &TOP_TO_BOTTOM,
+                &format!("{} {}", fault.name, node_names(fault)),
+            );
         }
     }
-
-    /// Writes the names of the faults at the top.
-    fn name(&mut self, faults: &[Fault]) {
-        for fault in faults {
-            let (x, name) = (self.x(fault.from_ns) + 3.0, escaped(&fault.name));
-            let width = self.x(fault.until_ns.unwrap_or(self.until_ns)) - x;
-            if 30.0 < width {
-                self.add(&format!("<text class=\"name\" x=\"{x:.1}\" y=\"18\">{name}</text>"));
-            }
-        }
-    }
-
-    /// Draws a line across, with a label at the left.
-    fn rule(&mut self, part: f64, label: &str) {
-        let (y, right) = (self.y(part), WIDTH - RIGHT);
-        let (x, below, label) = (LEFT - 6.0, y + 4.0, escaped(label));
-        self.add(&format!(
-            "<line class=\"rule\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>\
-             <text class=\"label\" x=\"{x}\" y=\"{below:.1}\">{label}</text>"
-        ));
-    }
-
-    /// Draws points, connected where they follow each other.
-    fn line(&mut self, class: &str, points: &[(u64, Option<f64>)]) {
-        let mut path = String::new();
-        let mut pen = 'M';
-        for &(at_ns, part) in points {
-            let Some(part) = part else {
-                pen = 'M';
-                continue;
-            };
-            let (x, y) = (self.x(at_ns), self.y(part));
-            write!(path, "{pen}{x:.1} {y:.1}").expect("text takes text");
-            pen = 'L';
-        }
-        self.add(&format!("<path class=\"line {class}\" d=\"{path}\"/>"));
-    }
-
-    /// Draws a bar in a row.
-    fn bar(&mut self, class: &str, (from_ns, until_ns): (u64, u64), row: (f64, f64), title: &str) {
-        let x = self.x(from_ns);
-        let width = (self.x(until_ns) - x).max(1.0);
-        let (y, height, title) = (TOP + row.0, row.1, escaped(title));
-        self.add(&format!(
-            "<rect class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" \
-             height=\"{height:.1}\"><title>{title}</title></rect>"
-        ));
-    }
-
-    /// Writes at a moment, in a row.
-    fn text(&mut self, at_ns: u64, y: f64, text: &str) {
-        let (x, y, text) = (self.x(at_ns) + 3.0, TOP + y, escaped(text));
-        self.add(&format!("<text class=\"mark\" x=\"{x:.1}\" y=\"{y:.1}\">{text}</text>"));
-    }
-
-    /// Returns the whole, with seconds along the bottom.
-    #[expect(clippy::cast_precision_loss, reason = "a drawing has few places")]
-    fn finish(mut self) -> String {
-        let below = TOP + self.height;
-        let span_ns = self.until_ns - self.from_ns;
-        let step_ns = step_ns(span_ns);
-        // As many places as the step has, so that no label is rounded.
-        let places = 9_usize.saturating_sub(step_ns.ilog10() as usize);
-        let mut at_ns = self.from_ns.next_multiple_of(step_ns);
-        while at_ns <= self.until_ns {
-            let (x, y) = (self.x(at_ns), below + 16.0);
-            let label = format!("{:.places$}", at_ns as f64 / 1e9);
-            self.add(&format!(
-                "<line class=\"rule\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{TOP}\" y2=\"{below}\"/>\
-                 <text class=\"tick\" x=\"{x:.1}\" y=\"{y}\">{label} s</text>"
-            ));
-            at_ns += step_ns;
-        }
-        let height = below + BOTTOM;
-        format!("<svg viewBox=\"0 0 {WIDTH} {height}\" role=\"img\">{}</svg>", self.body)
-    }
+    plot
 }
 
-/// Returns the time between two labels of an axis: 1, 2 or 5 of some power of ten, and ten at most.
-fn step_ns(span_ns: u64) -> u64 {
-    let steps = (0..19).flat_map(|places| [1, 2, 5].map(|first| first * 10_u64.pow(places)));
-    let mut steps = steps.filter(|step_ns| span_ns / step_ns <= 10);
-    steps.next().unwrap_or(u64::MAX)
+/// Returns a plot of the whole run, with the names of the faults at the top.
+fn curves(history: &History, faults: &[Fault], y: Axis) -> Plot {
+    let mut plot = timeline(0..history.last_ns, faults, y, 150.0);
+    for fault in faults {
+        if 33.0 < plot.width(&fault_span(fault)) {
+            plot.text("name", seconds(fault.from_ns), f64::INFINITY, &fault.name);
+        }
+    }
+    plot
+}
+
+fn fault_span(fault: &Fault) -> Range<f64> {
+    seconds(fault.from_ns)..fault.until_ns.map_or(f64::INFINITY, seconds)
+}
+
+fn row_span(row: usize) -> Range<f64> {
+    row as f64 + 0.1..row as f64 + 0.9
+}
+
+fn seconds(ns: u64) -> f64 {
+    ns as f64 / 1e9
 }
 
 /// Returns an operation as one line.
@@ -547,12 +436,6 @@ pub fn ms(ns: u64) -> String {
     format!("{}.{}", ns / 1_000_000, ns / 100_000 % 10)
 }
 
-/// Returns text that is text in HTML too.
-pub fn escaped(text: &str) -> String {
-    let text = text.replace('&', "&amp;").replace('<', "&lt;");
-    text.replace('>', "&gt;").replace('"', "&quot;")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -614,24 +497,5 @@ mod tests {
             assert!(page.contains(shown), "{shown}: {page}");
         }
         assert!(!page.contains("commit_s"), "{page}");
-    }
-
-    #[test]
-    fn labels_of_an_axis_are_not_rounded() {
-        for (span_ns, labels) in [
-            (20_000_000_000, vec!["0", "2", "4", "6", "8", "10", "12", "14", "16", "18", "20"]),
-            (3_000_000_000, vec!["0.0", "0.5", "1.0", "1.5", "2.0", "2.5", "3.0"]),
-            (
-                40_000_000,
-                vec![
-                    "0.000", "0.005", "0.010", "0.015", "0.020", "0.025", "0.030", "0.035", "0.040",
-                ],
-            ),
-        ] {
-            let svg = Plot::new(0, span_ns, 10.0).finish();
-            let ticks = svg.split("class=\"tick\"").skip(1);
-            let shown = ticks.filter_map(|tick| tick.split('>').nth(1)?.split(" s<").next());
-            assert_eq!(shown.collect::<Vec<_>>(), labels);
-        }
     }
 }

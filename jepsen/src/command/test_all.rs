@@ -10,6 +10,7 @@ use clap::ValueEnum;
 use serde::Serialize;
 use steadfast_cli::command::Globals;
 use steadfast_cli::exit::Exit;
+use steadfast_cli::html::escape;
 use steadfast_cli::output::style::Format;
 
 use crate::checker::coverage::Minima;
@@ -20,7 +21,6 @@ use crate::doctor::Setup;
 use crate::env::Kind;
 use crate::history::Stopwatch;
 use crate::nemesis::Nemesis;
-use crate::report::escaped;
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
@@ -435,8 +435,8 @@ impl Summary {
         for cell in &self.cells {
             let inner = match cell.verdict {
                 "valid" => String::new(),
-                "skipped" => format!("<skipped message=\"{}\"/>", escaped(&cell.why)),
-                other => format!("<failure type=\"{other}\" message=\"{}\"/>", escaped(&cell.why)),
+                "skipped" => format!("<skipped message=\"{}\"/>", escape(&cell.why)),
+                other => format!("<failure type=\"{other}\" message=\"{}\"/>", escape(&cell.why)),
             };
             let (name, seconds) = (&cell.cell, cell.seconds);
             writeln!(text, "<testcase name=\"{name}\" time=\"{seconds}\">{inner}</testcase>")
