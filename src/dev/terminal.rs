@@ -15,7 +15,7 @@ use tokio::io::unix::AsyncFd;
 
 /// Prints a line, ignoring a closed output.
 pub(super) fn say(text: &str) {
-    let mut stdout = std::io::stdout().lock();
+    let mut stdout = io::stdout().lock();
     drop(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
 }
 

@@ -1,10 +1,12 @@
-//! HTTP/1.1 by hand: one connection, one request at a time, any bytes.
+//! A raw HTTP/1.1 client: one connection, one request at a time, any bytes.
 //!
 //! It exists because a test of outcomes must know whether a request was sent at all.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+
+use httparse::Status;
 
 /// How long an answer may take: longer than any request of these tests asks for.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
@@ -171,15 +173,17 @@ fn is_open(stream: &BufReader<TcpStream>) -> bool {
 }
 
 fn answer(stream: &mut BufReader<TcpStream>, head: bool) -> io::Result<Answer> {
-    let first = line(stream)?;
-    let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let status = status.ok_or_else(|| io::Error::other(format!("no status: {first:?}")))?;
-    let mut headers = Vec::new();
-    loop {
-        let line = line(stream)?;
-        let Some((name, value)) = line.split_once(':') else { break };
-        headers.push((name.to_owned(), value.trim().to_owned()));
+    let mut bytes = Vec::new();
+    while !bytes.ends_with(b"\r\n\r\n") {
+        bytes.extend(line(stream)?);
     }
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut response = httparse::Response::new(&mut headers);
+    response.parse(&bytes).map_err(io::Error::other)?;
+    let status = response.code.ok_or(io::ErrorKind::InvalidData)?;
+    let headers = response.headers.iter();
+    let headers =
+        headers.map(|it| (it.name.into(), String::from_utf8_lossy(it.value).into())).collect();
     let mut answer = Answer { status, headers, body: Vec::new() };
     let bodiless = head || matches!(status, 204 | 304);
     if let Some(length) = answer.header("content-length").filter(|_| !bodiless) {
@@ -196,8 +200,10 @@ fn answer(stream: &mut BufReader<TcpStream>, head: bool) -> io::Result<Answer> {
 fn chunks(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     loop {
-        let length = line(stream)?;
-        let length = usize::from_str_radix(&length, 16).map_err(io::Error::other)?;
+        let Ok(Status::Complete((_, length))) = httparse::parse_chunk_size(&line(stream)?) else {
+            return Err(io::ErrorKind::InvalidData.into());
+        };
+        let length = usize::try_from(length).map_err(io::Error::other)?;
         let begin = body.len();
         body.resize(begin + length, 0);
         stream.read_exact(&mut body[begin..])?;
@@ -208,10 +214,10 @@ fn chunks(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
     }
 }
 
-fn line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
-    let mut line = String::new();
-    if stream.read_line(&mut line)? == 0 {
+fn line(stream: &mut BufReader<TcpStream>) -> io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    if stream.read_until(b'\n', &mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(line.trim_end().to_owned())
+    Ok(line)
 }

@@ -6,12 +6,14 @@
 //! A queue of jobs: workers wait for them by `BLPOP`, and the leader dies.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use redis_protocol::resp2::decode::decode;
+use redis_protocol::resp2::types::OwnedFrame;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::dev::Dev;
@@ -21,7 +23,8 @@ use super::process::{PROGRAM, free};
 
 /// A connection. Answers are texts: `OK`, `1`, `[a, nil]`, `error ...`.
 pub(crate) struct Redis {
-    stream: BufReader<TcpStream>,
+    stream: TcpStream,
+    received: Vec<u8>,
 }
 
 impl Redis {
@@ -29,11 +32,11 @@ impl Redis {
         let stream = TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let stream = stream.expect("it listens");
         stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a time");
-        Self { stream: BufReader::new(stream) }
+        Self { stream, received: Vec::new() }
     }
 
-    pub(crate) fn send(&mut self, commands: &str) {
-        self.stream.get_mut().write_all(commands.as_bytes()).expect("it reads");
+    pub(crate) fn send(&mut self, commands: &(impl AsRef<[u8]> + ?Sized)) {
+        self.stream.write_all(commands.as_ref()).expect("it reads");
     }
 
     pub(crate) fn ask(&mut self, command: &str) -> String {
@@ -42,24 +45,34 @@ impl Redis {
     }
 
     pub(crate) fn answer(&mut self) -> String {
-        let mut line = String::new();
-        self.stream.read_line(&mut line).expect("text");
-        let (kind, rest) = line.trim_end().split_at_checked(1).expect("it answers");
-        match kind {
-            "-" => format!("error {rest}"),
-            "$" | "*" if rest == "-1" => "nil".to_owned(),
-            "$" => {
-                let mut bytes = vec![0; rest.parse::<usize>().expect("a length") + 2];
-                self.stream.read_exact(&mut bytes).expect("it is whole");
-                String::from_utf8_lossy(&bytes[..bytes.len() - 2]).into_owned()
+        text_of(self.frame())
+    }
+
+    pub(crate) fn frame(&mut self) -> OwnedFrame {
+        loop {
+            if let Some((frame, length)) = decode(&self.received).expect("a reply") {
+                self.received.drain(..length);
+                return frame;
             }
-            "*" => {
-                let count: usize = rest.parse().expect("a count");
-                let items: Vec<_> = (0..count).map(|_| self.answer()).collect();
-                format!("[{}]", items.join(", "))
-            }
-            _ => rest.to_owned(),
+            let mut buffer = vec![0; 64 << 10];
+            let length = self.stream.read(&mut buffer).expect("it answers");
+            assert!(0 < length, "the connection is closed");
+            self.received.extend_from_slice(&buffer[..length]);
         }
+    }
+}
+
+fn text_of(frame: OwnedFrame) -> String {
+    match frame {
+        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => {
+            String::from_utf8_lossy(&bytes).into_owned()
+        }
+        OwnedFrame::Error(text) => format!("error {text}"),
+        OwnedFrame::Integer(number) => number.to_string(),
+        OwnedFrame::Array(items) => {
+            format!("[{}]", items.into_iter().map(text_of).collect::<Vec<_>>().join(", "))
+        }
+        OwnedFrame::Null => "nil".to_owned(),
     }
 }
 

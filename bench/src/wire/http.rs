@@ -1,16 +1,19 @@
-//! A minimal HTTP/1.1 response parser, and the requests of our API.
+//! HTTP/1.1 responses, and the requests of our API.
 
 use std::borrow::Cow;
 use std::fmt::Write;
+use std::mem::MaybeUninit;
 use std::time::Duration;
 
+use httparse::{ParserConfig, Status};
 use steadfast_cli::api::problem::code;
 
-use super::{Answer, Asked, Garbage, Template, Verdict, Wrong, line_end};
+use super::{Answer, Asked, Garbage, Template, Verdict, Wrong};
 use crate::keys::{DIGITS, Digits, PREFIX};
 
 /// Maximum bytes of the head of an answer.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+const HEADERS_MAX: usize = 100;
 
 /// What reads are counted as that found something else.
 pub(crate) const OTHER_VALUE: &str = "a value that differs from the one written";
@@ -24,14 +27,6 @@ pub(crate) struct Response<'a> {
     pub(crate) length: usize,
     /// It is the last one of its connection.
     pub(crate) closes: bool,
-}
-
-/// What a head says about its body.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Body {
-    Bytes(usize),
-    Chunked,
-    Unknown,
 }
 
 /// Returns a request without its body, which has `length` bytes.
@@ -113,83 +108,48 @@ pub(super) fn refused(response: &Response<'_>) -> Wrong {
 
 /// Reads the first answer among `bytes`. `None`: it is not whole yet.
 pub(crate) fn response(bytes: &[u8]) -> Result<Option<Response<'_>>, Garbage> {
-    let Some((status, body, closes, at)) = response_head(bytes)? else { return Ok(None) };
-    let rest = &bytes[at..];
-    let (body, length) = match body {
-        _ if matches!(status, 100..200 | 204 | 304) => (Cow::Borrowed(&rest[..0]), 0),
-        Body::Bytes(length) => match rest.get(..length) {
-            Some(body) => (Cow::Borrowed(body), length),
-            None => return Ok(None),
-        },
-        Body::Chunked => match chunked(rest)? {
-            Some((body, length)) => (Cow::Owned(body), length),
-            None => return Ok(None),
-        },
-        Body::Unknown => {
-            return Err(Garbage("a response without a length".to_owned()));
-        }
+    let no_http =
+        || Garbage(format!("no HTTP: {}", String::from_utf8_lossy(&bytes[..bytes.len().min(40)])));
+    let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let mut head = httparse::Response::new(&mut []);
+    let at = match ParserConfig::default().parse_response_with_uninit_headers(
+        &mut head,
+        bytes,
+        &mut headers,
+    ) {
+        Ok(Status::Complete(length)) => length,
+        Ok(Status::Partial) if bytes.len() <= HEAD_BYTES_MAX => return Ok(None),
+        Ok(Status::Partial) => return Err(Garbage("a response with oversized headers".to_owned())),
+        Err(_) => return Err(no_http()),
     };
-    Ok(Some(Response { status, body, length: at + length, closes }))
-}
-
-/// Reads the head: status, body, whether the connection closes, and where the head ends.
-fn response_head(bytes: &[u8]) -> Result<Option<(u16, Body, bool, usize)>, Garbage> {
-    const START: &[u8] = b"HTTP/1.";
-    let no_http = || Garbage(format!("no HTTP: {}", String::from_utf8_lossy(start_of(bytes))));
-    if !bytes.starts_with(&START[..START.len().min(bytes.len())]) {
-        return Err(no_http());
-    }
-    let (mut at, mut status, mut body, mut closes) = (0, 0, Body::Unknown, false);
-    while let Some(end) = line_end(&bytes[at..]) {
-        let line = bytes[at..at + end].trim_ascii_end();
-        if at == 0 {
-            let digits = line.get(9..12).and_then(|digits| std::str::from_utf8(digits).ok());
-            status = digits.and_then(|digits| digits.parse().ok()).ok_or_else(no_http)?;
-            closes = line[7] == b'0';
-        } else if line.is_empty() {
-            return Ok(Some((status, body, closes, at + end + 1)));
-        } else if matches!(line[0], b'c' | b'C' | b't' | b'T') {
-            // No other header says anything about where the answer ends.
-            if let Some(length) = value_of(line, b"content-length:") {
-                let length = std::str::from_utf8(length).ok().and_then(|text| text.parse().ok());
-                body = Body::Bytes(length.ok_or_else(no_http)?);
-            } else if let Some(coding) = value_of(line, b"transfer-encoding:") {
-                body = if coding.eq_ignore_ascii_case(b"chunked") {
-                    Body::Chunked
-                } else {
-                    Body::Unknown
-                };
-            } else if let Some(option) = value_of(line, b"connection:") {
-                closes = option.eq_ignore_ascii_case(b"close");
-            }
-        }
-        at += end + 1;
-    }
-    if HEAD_BYTES_MAX < bytes.len() {
-        return Err(Garbage("a response with oversized headers".to_owned()));
-    }
-    Ok(None)
-}
-
-fn value_of<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
-    let (start, value) = line.split_at_checked(name.len())?;
-    start.eq_ignore_ascii_case(name).then(|| value.trim_ascii())
-}
-
-fn start_of(bytes: &[u8]) -> &[u8] {
-    &bytes[..bytes.len().min(40)]
+    let header = |name: &str| {
+        head.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name)).map(|it| it.value)
+    };
+    let (status, rest) = (head.code.unwrap_or_default(), &bytes[at..]);
+    let body = if matches!(status, 100..200 | 204 | 304) {
+        Some((Cow::Borrowed(&rest[..0]), 0))
+    } else if let Some(length) = header("content-length") {
+        let length = str::from_utf8(length).ok().and_then(|text| text.parse::<usize>().ok());
+        rest.get(..length.ok_or_else(no_http)?).map(|body| (Cow::Borrowed(body), body.len()))
+    } else if header("transfer-encoding").is_some_and(|it| it.eq_ignore_ascii_case(b"chunked")) {
+        chunked(rest)?.map(|(body, length)| (Cow::Owned(body), length))
+    } else {
+        return Err(Garbage("a response without a length".to_owned()));
+    };
+    let closes = header("connection")
+        .map_or(head.version == Some(0), |it| it.eq_ignore_ascii_case(b"close"));
+    Ok(body.map(|(body, length)| Response { status, body, length: at + length, closes }))
 }
 
 /// Joins the chunks of a body. Returns it, and how many bytes it took.
 fn chunked(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Garbage> {
+    let garbage = || Garbage("a malformed chunk".to_owned());
     let (mut body, mut at) = (Vec::new(), 0);
     loop {
-        let Some(end) = line_end(&bytes[at..]) else { return Ok(None) };
-        let line = bytes[at..at + end].split(|byte| *byte == b';').next().unwrap_or_default();
-        let digits = std::str::from_utf8(line.trim_ascii()).ok();
-        let length = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
-        let length = length.ok_or_else(|| Garbage("a chunk without a length".to_owned()))? as usize;
-        at += end + 1;
+        let size = httparse::parse_chunk_size(&bytes[at..]).ok().ok_or_else(garbage)?;
+        let Status::Complete((line, length)) = size else { return Ok(None) };
+        let length = u32::try_from(length).ok().ok_or_else(garbage)? as usize;
+        at += line;
         if length == 0 {
             break;
         }
@@ -198,13 +158,9 @@ fn chunked(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Garbage> {
         body.extend_from_slice(&chunk[..length]);
         at += length + 2;
     }
-    // Lines may follow; the last one is empty.
-    while let Some(end) = line_end(&bytes[at..]) {
-        let is_last = bytes[at..at + end].trim_ascii_end().is_empty();
-        at += end + 1;
-        if is_last {
-            return Ok(Some((body, at)));
-        }
+    match httparse::parse_headers(&bytes[at..], &mut [httparse::EMPTY_HEADER; 8]) {
+        Ok(Status::Complete((trailers, _))) => Ok(Some((body, at + trailers))),
+        Ok(Status::Partial) => Ok(None),
+        Err(_) => Err(garbage()),
     }
-    Ok(None)
 }

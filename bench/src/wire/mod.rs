@@ -134,11 +134,6 @@ pub(crate) struct Answer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Garbage(pub(crate) String);
 
-/// Returns where the first line of `bytes` ends.
-fn line_end(bytes: &[u8]) -> Option<usize> {
-    bytes.iter().position(|byte| *byte == b'\n')
-}
-
 impl Wrong {
     pub(crate) fn new(kind: impl Into<String>, example: impl Into<String>) -> Self {
         Self { kind: kind.into(), example: example.into() }

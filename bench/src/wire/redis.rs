@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Answer, Asked, Garbage, Template, Verdict, Wire, Wrong, http, line_end};
+use super::{Answer, Asked, Garbage, Template, Verdict, Wire, Wrong, http};
 use crate::keys::{DIGITS, PREFIX};
 
 /// How deep lists in lists may go. Those of `CLUSTER SLOTS` have three levels.
@@ -118,7 +118,7 @@ pub(crate) fn reply(bytes: &[u8], depth: u8) -> Result<Option<(Reply<'_>, usize)
     if !b"+-:$*_".contains(kind) || DEPTH_MAX < depth {
         return Err(garbage());
     }
-    let Some(end) = line_end(bytes) else { return Ok(None) };
+    let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
     let (line, mut at) = (bytes[1..end].trim_ascii_end(), end + 1);
     let number = || std::str::from_utf8(line).ok().and_then(|it| it.parse::<i64>().ok());
     let reply = match kind {

@@ -18,12 +18,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use redis_protocol::resp2::decode::decode;
+use redis_protocol::resp2::types::OwnedFrame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::history::{Answer, Kind, Mode, Value};
-use crate::workload::connection::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue};
+use crate::workload::connection::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
 
 /// Error prefixes that mean nothing was applied.
 const NOT_APPLIED: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
@@ -41,16 +43,6 @@ pub(super) struct Connection {
     transactions: u64,
 }
 
-/// A reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Word {
-    Nil,
-    Text(String),
-    Number(i64),
-    List(Vec<Self>),
-    Error(String),
-}
-
 impl Connection {
     pub(super) fn new(address: SocketAddr, timeout: Duration) -> Self {
         Self { address, timeout, stream: None, transactions: 0 }
@@ -59,7 +51,7 @@ impl Connection {
     /// Reads a key.
     pub(super) async fn get(&mut self, key: &str) -> Result<Reply, Failure> {
         let [value] = self.ask([&["GET", key]]).await?;
-        let saw = self.saw(value)?;
+        let saw = seen_value(value)?;
         let value = saw.as_ref().map_or(Value::Null, |saw| Value::One(saw.value));
         Ok(Reply { saw, ..self.reply(value) })
     }
@@ -69,8 +61,8 @@ impl Connection {
         let command: Vec<&str> =
             std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
         let [values] = self.ask([&command]).await?;
-        let Word::List(values) = values else { return Err(self.failure(values)) };
-        let saw = values.into_iter().map(|value| Ok(self.saw(value)?.map(|saw| saw.value)));
+        let OwnedFrame::Array(values) = values else { return Err(classify(values)) };
+        let saw = values.into_iter().map(|value| Ok(seen_value(value)?.map(|saw| saw.value)));
         saw.collect()
     }
 
@@ -90,13 +82,10 @@ impl Connection {
                 [self.exec(&["SET", key, &text]).await?]
             }
         };
-        match done {
-            Word::Text(done) if done == "OK" => {}
-            Word::Nil => return Err(Failure::new(Kind::Fail, "there is such a key".to_owned())),
-            other @ (Word::Text(_) | Word::Number(_) | Word::List(_) | Word::Error(_)) => {
-                return Err(self.failure(other));
-            }
+        if done == OwnedFrame::Null {
+            return Err(Failure::new(Kind::Fail, "there is such a key".to_owned()));
         }
+        expect_ok(done)?;
         let saw = Some(SeenValue { value, etag: String::new(), revision: None });
         Ok(Reply { saw, ..self.reply(Value::Null) })
     }
@@ -104,7 +93,7 @@ impl Connection {
     /// Removes a key.
     pub(super) async fn delete(&mut self, key: &str) -> Result<Reply, Failure> {
         let [count] = self.ask([&["DEL", key]]).await?;
-        let Word::Number(0 | 1) = count else { return Err(self.failure(count)) };
+        let OwnedFrame::Integer(0 | 1) = count else { return Err(classify(count)) };
         Ok(self.reply(Value::Null))
     }
 
@@ -117,22 +106,23 @@ impl Connection {
             let [sum] = self.ask([&["INCR", key]]).await?;
             sum
         };
-        let Word::Number(sum) = sum else { return Err(self.failure(sum)) };
+        let OwnedFrame::Integer(sum) = sum else { return Err(classify(sum)) };
         Ok(self.reply(Value::One(u64::try_from(sum).unwrap_or(FOREIGN))))
     }
 
     /// Appends an item to a list, and returns its length.
     pub(super) async fn push(&mut self, key: &str, item: u64) -> Result<Reply, Failure> {
         let [len] = self.ask([&["RPUSH", key, &item.to_string()]]).await?;
-        let Word::Number(len) = len else { return Err(self.failure(len)) };
+        let OwnedFrame::Integer(len) = len else { return Err(classify(len)) };
         Ok(self.reply(Value::One(u64::try_from(len).unwrap_or(FOREIGN))))
     }
 
     /// Reads a whole list.
     pub(super) async fn range(&mut self, key: &str) -> Result<Reply, Failure> {
         let [items] = self.ask([&["LRANGE", key, "0", "-1"]]).await?;
-        let Word::List(items) = items else { return Err(self.failure(items)) };
-        let items = items.into_iter().map(|it| Ok(self.saw(it)?.map_or(FOREIGN, |saw| saw.value)));
+        let OwnedFrame::Array(items) = items else { return Err(classify(items)) };
+        let items =
+            items.into_iter().map(|it| Ok(seen_value(it)?.map_or(FOREIGN, |saw| saw.value)));
         Ok(self.reply(Value::Many(items.collect::<Result<_, Failure>>()?)))
     }
 
@@ -145,17 +135,17 @@ impl Connection {
     /// The same, waiting for one. A timeout says that nothing was taken, not that the list was empty.
     pub(super) async fn blocking_pop(&mut self, key: &str) -> Result<Reply, Failure> {
         match self.ask([&["BLPOP", key, BLOCK_SECONDS]]).await? {
-            [Word::List(mut pair)] if pair.len() == 2 => self.popped(pair.remove(1)),
-            [Word::Nil] => {
+            [OwnedFrame::Array(mut pair)] if pair.len() == 2 => self.popped(pair.remove(1)),
+            [OwnedFrame::Null] => {
                 let leader = Some(Leader::At(self.address));
                 Err(Failure { leader, ..Failure::new(Kind::Fail, "no item came".to_owned()) })
             }
-            [other] => Err(self.failure(other)),
+            [other] => Err(classify(other)),
         }
     }
 
-    fn popped(&self, item: Word) -> Result<Reply, Failure> {
-        Ok(self.reply(self.saw(item)?.map_or(Value::Null, |saw| Value::One(saw.value))))
+    fn popped(&self, item: OwnedFrame) -> Result<Reply, Failure> {
+        Ok(self.reply(seen_value(item)?.map_or(Value::Null, |saw| Value::One(saw.value))))
     }
 
     /// Watches the key for the next transaction and verifies that it is unchanged. This never
@@ -164,26 +154,21 @@ impl Connection {
         let refused = |failure| Failure { kind: Kind::Fail, ..failure };
         let asked = self.ask([&["UNWATCH"], &["WATCH", key], &["GET", key]]).await;
         let [_, watched, value] = asked.map_err(refused)?;
-        if watched != Word::Text("OK".to_owned()) {
-            return Err(refused(self.failure(watched)));
-        }
-        match self.saw(value).map_err(refused)? {
+        expect_ok(watched).map_err(refused)?;
+        match seen_value(value).map_err(refused)? {
             Some(saw) if saw.value == expected => Ok(()),
             _ => Err(Failure::new(Kind::Fail, "the key is not as it was seen".to_owned())),
         }
     }
 
     /// Executes one command in a transaction, and returns its answer.
-    async fn exec(&mut self, command: &[&str]) -> Result<Word, Failure> {
-        let [_, _, done] = self.ask([&["MULTI"], command, &["EXEC"]]).await?;
-        match done {
-            Word::List(mut answers) if answers.len() == 1 => Ok(answers.remove(0)),
-            Word::Nil => {
+    async fn exec(&mut self, command: &[&str]) -> Result<OwnedFrame, Failure> {
+        match self.ask([&["MULTI"], command, &["EXEC"]]).await? {
+            [.., OwnedFrame::Array(mut answers)] if answers.len() == 1 => Ok(answers.remove(0)),
+            [.., OwnedFrame::Null] => {
                 Err(Failure::new(Kind::Fail, "the key has changed since it was watched".to_owned()))
             }
-            other @ (Word::Text(_) | Word::Number(_) | Word::List(_) | Word::Error(_)) => {
-                Err(self.failure(other))
-            }
+            [.., other] => Err(classify(other)),
         }
     }
 
@@ -191,7 +176,7 @@ impl Connection {
     async fn ask<const COUNT: usize>(
         &mut self,
         commands: [&[&str]; COUNT],
-    ) -> Result<[Word; COUNT], Failure> {
+    ) -> Result<[OwnedFrame; COUNT], Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut stream = match self.stream.take().filter(is_open) {
             Some(stream) => stream,
@@ -215,39 +200,40 @@ impl Connection {
         Err(Failure::new(Kind::Info, format!("no answer: {why}")))
     }
 
-    /// Parses a value; foreign data becomes one that nobody wrote.
-    fn saw(&self, value: Word) -> Result<Option<SeenValue>, Failure> {
-        match value {
-            Word::Nil => Ok(None),
-            Word::Text(text) => {
-                let value = text.parse().unwrap_or(FOREIGN);
-                Ok(Some(SeenValue { value, etag: String::new(), revision: None }))
-            }
-            other @ (Word::Number(_) | Word::List(_) | Word::Error(_)) => Err(self.failure(other)),
-        }
-    }
-
     fn reply(&self, value: Value) -> Reply {
         // Every answer is linearizable, and says no more of where it comes from.
         let answer = Answer { value, mode: Some(Mode::Linearizable), ..Answer::default() };
         Reply { answer, leader: Some(Leader::At(self.address)), saw: None }
     }
+}
 
-    /// Classifies an error or an unexpected reply.
-    fn failure(&self, answer: Word) -> Failure {
-        let Word::Error(text) = answer else {
-            return Failure::new(Kind::Info, format!("strange: {answer:?}"));
-        };
-        let mut words = text.split(' ');
-        let name = words.next().unwrap_or_default();
-        if !NOT_APPLIED.contains(&name) {
-            return Failure::new(Kind::Info, text);
-        }
-        // MOVED, the slot, and who leads it.
-        let leader = words.nth(1).filter(|_| name == "MOVED").and_then(|it| it.parse().ok());
-        let why = if name == "MOVED" { name.to_owned() } else { text.clone() };
-        Failure { leader: leader.map(Leader::At), ..Failure::new(Kind::Fail, why) }
+/// Parses a value; foreign data becomes one that nobody wrote.
+fn seen_value(reply: OwnedFrame) -> Result<Option<SeenValue>, Failure> {
+    if let OwnedFrame::BulkString(bytes) = &reply {
+        return Ok(Some(SeenValue { value: number(bytes), etag: String::new(), revision: None }));
     }
+    if reply == OwnedFrame::Null { Ok(None) } else { Err(classify(reply)) }
+}
+
+fn expect_ok(reply: OwnedFrame) -> Result<(), Failure> {
+    let is_ok = matches!(&reply, OwnedFrame::SimpleString(text) if text == b"OK");
+    if is_ok { Ok(()) } else { Err(classify(reply)) }
+}
+
+/// Classifies an error or an unexpected reply.
+fn classify(reply: OwnedFrame) -> Failure {
+    let OwnedFrame::Error(text) = reply else {
+        return Failure::new(Kind::Info, format!("strange: {reply:?}"));
+    };
+    let mut words = text.split(' ');
+    let name = words.next().unwrap_or_default();
+    if !NOT_APPLIED.contains(&name) {
+        return Failure::new(Kind::Info, text);
+    }
+    // MOVED, the slot, and who leads it.
+    let leader = words.nth(1).filter(|_| name == "MOVED").and_then(|it| it.parse().ok());
+    let why = if name == "MOVED" { name.to_owned() } else { text.clone() };
+    Failure { leader: leader.map(Leader::At), ..Failure::new(Kind::Fail, why) }
 }
 
 /// Returns whether an idle connection is still open. A request on a closed one would be needlessly
@@ -261,12 +247,17 @@ fn encode(command: &[&str]) -> String {
     format!("*{}\r\n{}", command.len(), words.collect::<String>())
 }
 
-async fn exchange(stream: &mut TcpStream, request: &str, count: usize) -> io::Result<Vec<Word>> {
+async fn exchange(
+    stream: &mut TcpStream,
+    request: &str,
+    count: usize,
+) -> io::Result<Vec<OwnedFrame>> {
     stream.set_nodelay(true)?;
     stream.write_all(request.as_bytes()).await?;
     let (mut come, mut answers) = (Vec::new(), Vec::new());
     while answers.len() < count {
-        if let Some((answer, bytes)) = parse(&come) {
+        let decoded = decode(&come).or(Err(io::ErrorKind::InvalidData))?;
+        if let Some((answer, bytes)) = decoded {
             come.drain(..bytes);
             answers.push(answer);
         } else if stream.read_buf(&mut come).await? == 0 {
@@ -276,54 +267,11 @@ async fn exchange(stream: &mut TcpStream, request: &str, count: usize) -> io::Re
     Ok(answers)
 }
 
-/// Reads the first answer, and returns how many bytes it takes. `None`: it is not whole yet.
-fn parse(bytes: &[u8]) -> Option<(Word, usize)> {
-    let end = bytes.windows(2).position(|two| two == b"\r\n")?;
-    let line = String::from_utf8_lossy(&bytes[..end]).into_owned();
-    let after = end + 2;
-    let (kind, rest) = line.split_at_checked(1).unwrap_or_default();
-    let number = rest.parse::<i64>();
-    Some(match (kind, number) {
-        ("+", _) => (Word::Text(rest.to_owned()), after),
-        ("-", _) => (Word::Error(rest.to_owned()), after),
-        (":", Ok(number)) => (Word::Number(number), after),
-        ("$" | "*", Ok(-1)) => (Word::Nil, after),
-        ("$", Ok(length)) => {
-            let upto = after + usize::try_from(length).ok()?;
-            let text = bytes.get(after..upto).filter(|_| upto + 2 <= bytes.len())?;
-            (Word::Text(String::from_utf8_lossy(text).into_owned()), upto + 2)
-        }
-        ("*", Ok(count)) => {
-            let (mut list, mut upto) = (Vec::new(), after);
-            for _ in 0..count {
-                let (word, taken) = parse(&bytes[upto..])?;
-                list.push(word);
-                upto += taken;
-            }
-            (Word::List(list), upto)
-        }
-        _ => (Word::Error(format!("strange: {line}")), after),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-
-    #[test]
-    fn replies_are_parsed_once_complete() {
-        let whole = b"*3\r\n$-1\r\n$4\r\na\r\nb\r\n:-7\r\n-MOVED 7 a:1\r\n";
-        let list = [Word::Nil, Word::Text("a\r\nb".to_owned()), Word::Number(-7)];
-        let first = whole.len() - 14;
-        for upto in 0..first {
-            assert_eq!(parse(&whole[..upto]), None, "{upto}");
-        }
-        assert_eq!(parse(whole), Some((Word::List(list.to_vec()), first)));
-        assert_eq!(parse(&whole[first..]), Some((Word::Error("MOVED 7 a:1".to_owned()), 14)));
-        assert!(matches!(parse(b"HTTP/1.1 400\r\n"), Some((Word::Error(_), 14))));
-    }
 
     /// What a client makes of these answers, after which the connection is closed.
     async fn increment(answer: &'static str) -> Result<Reply, Failure> {
@@ -350,7 +298,7 @@ mod tests {
             let failure = increment(answer).await.expect_err(refused);
             assert_eq!((failure.kind, &*failure.why), (Kind::Fail, refused));
         }
-        for unknown in ["-UNKNOWN time is up\r\n", "-ERR x\r\n", "+OK\r\n", "!\r\n", ""] {
+        for unknown in ["-UNKNOWN time is up\r\n", "-ERR x\r\n", "+OK\r\n", "!\r\n", ":7", ""] {
             assert_eq!(increment(unknown).await.expect_err(unknown).kind, Kind::Info, "{unknown}");
         }
         let nobody = ([127, 0, 0, 1], 1).into();

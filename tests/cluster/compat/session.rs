@@ -3,18 +3,18 @@
 //! Bytes are Latin-1 text here, in commands and in replies, so that any of them fit into JSON.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use redis_protocol::resp2::types::OwnedFrame;
 use serde_json::Value;
 
 use super::releases::run;
-use crate::PATIENCE;
 use crate::http::{Answer, Client};
 use crate::process::{Process, free};
+use crate::redis::Redis;
 
 /// The token of these clusters. It is part of the recorded data, and protects nothing else.
 const TOKEN: &str = "the-token-of-these-test-clusters";
@@ -36,7 +36,7 @@ pub(super) fn equip(node: &mut Process, root: &Path) {
 /// Connections to one node.
 pub(super) struct Session {
     pub(super) http: Client,
-    redis: Option<BufReader<TcpStream>>,
+    redis: Option<Redis>,
     program: PathBuf,
     environment: Vec<(&'static str, PathBuf)>,
 }
@@ -45,9 +45,9 @@ impl Session {
     pub(super) fn open(node: &Process) -> Self {
         let redis = node.environment.iter().find(|(name, _)| *name == REDIS_ENV);
         let redis = redis.map(|(_, address)| {
-            let stream = TcpStream::connect(&*address.to_string_lossy()).expect("it listens");
-            stream.set_read_timeout(Some(PATIENCE)).expect("a time");
-            BufReader::new(stream)
+            Redis::connect(
+                address.to_string_lossy().parse::<SocketAddr>().expect("an address").port(),
+            )
         });
         let mut environment = node.environment.clone();
         environment.push(("STEADFAST_ENDPOINTS", format!("http://{}", node.http).into()));
@@ -115,34 +115,28 @@ impl Session {
             bytes.extend(word.chars().map(|c| u8::try_from(c).expect("Latin-1")));
             bytes.extend(b"\r\n");
         }
-        self.stream().get_mut().write_all(&bytes).expect("it reads");
+        self.redis().send(&bytes);
     }
 
     /// Reads a whole reply. It is an error if any part of it is one.
     pub(super) fn reply(&mut self) -> Result<Value, String> {
-        let mut line = String::new();
-        self.stream().read_line(&mut line).expect("a reply");
-        let (kind, rest) = line.trim_end().split_at_checked(1).expect("the connection is open");
-        match (kind, rest.parse::<usize>()) {
-            ("-", _) => Err(rest.to_owned()),
-            ("+", _) => Ok(rest.into()),
-            (":", _) => Ok(rest.parse::<i64>().expect("a number").into()),
-            ("$" | "*", Err(_)) => Ok(Value::Null),
-            ("$", Ok(length)) => {
-                let mut bytes = vec![0; length + 2];
-                self.stream().read_exact(&mut bytes).expect("it is whole");
-                Ok(latin1(&bytes[..length]).into())
-            }
-            ("*", Ok(count)) => {
-                let items: Vec<_> = (0..count).map(|_| self.reply()).collect();
-                items.into_iter().collect()
-            }
-            _ => panic!("not a reply: {line:?}"),
-        }
+        json_of(self.redis().frame())
     }
 
-    fn stream(&mut self) -> &mut BufReader<TcpStream> {
+    fn redis(&mut self) -> &mut Redis {
         self.redis.as_mut().expect("the node has a Redis port")
+    }
+}
+
+fn json_of(frame: OwnedFrame) -> Result<Value, String> {
+    match frame {
+        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => {
+            Ok(latin1(&bytes).into())
+        }
+        OwnedFrame::Error(text) => Err(text),
+        OwnedFrame::Integer(number) => Ok(number.into()),
+        OwnedFrame::Array(items) => items.into_iter().map(json_of).collect(),
+        OwnedFrame::Null => Ok(Value::Null),
     }
 }
 
