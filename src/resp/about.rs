@@ -4,10 +4,10 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::service::pubsub::notifications::NotifyFlags;
 use steadfast_state::commands::args::{
-    Arity, ECHOED_BYTES_MAX, echoed, integer, unknown_subcommand, wrong_number_for,
+    Arity, ECHOED_BYTES_MAX, SYNTAX_ERROR, echoed, integer, unknown_subcommand, wrong_number_for,
 };
 use steadfast_state::commands::pattern::matches;
-use steadfast_state::commands::{Failure, Keys, OPERATIONS, Operation};
+use steadfast_state::commands::{Failure, FailureKind, Keys, OPERATIONS, Operation};
 use steadfast_state::entry::call::Output;
 use steadfast_state::entry::eviction::Policy;
 use tokio::time::Instant;
@@ -16,8 +16,6 @@ use super::connection_commands::{CONNECTION_COMMANDS, ConnectionCommand};
 use super::port::Port;
 use super::reply::{count, map, text};
 
-/// Redis's error for unknown options.
-pub(super) const SYNTAX_ERROR: &str = "ERR syntax error";
 /// The Redis version that we report: clients use it to choose their commands.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
@@ -136,17 +134,17 @@ pub(super) fn command(words: &[Bytes]) -> Result<Output, Failure> {
             Output::Map(named(names).into_iter().flatten().map(Command::documented).collect())
         }
         (b"GETKEYS", [name, words @ ..]) => {
-            let (_, operation) = Operation::named(name).ok_or("ERR Invalid command specified")?;
+            let (_, operation) = Operation::named(name).ok_or("Invalid command specified")?;
             if operation.keys != Keys::NONE && !Arity::of(operation.words).allows(words.len()) {
-                return Err("ERR Invalid number of arguments specified for command".into());
+                return Err("Invalid number of arguments specified for command".into());
             }
             let keys: Vec<_> = operation.keys(words).cloned().map(Output::Bytes).collect();
             if keys.is_empty() {
-                return Err("ERR The command has no key arguments".into());
+                return Err("The command has no key arguments".into());
             }
             Output::List(keys)
         }
-        _ => return Err(SYNTAX_ERROR.into()),
+        _ => return Err(SYNTAX_ERROR),
     })
 }
 
@@ -157,9 +155,9 @@ pub(super) fn is_subscribe_only(port: &Port, words: &[Bytes]) -> Failure {
         Some(command) if command.wants() < words.len() => {
             let name = command.name().to_ascii_lowercase();
             let why = format!(
-                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+                "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
             );
-            Failure(why.into())
+            Failure::from(why)
         }
         Some(_) | None => unanswered(port, words),
     }
@@ -169,15 +167,18 @@ pub(super) fn is_subscribe_only(port: &Port, words: &[Bytes]) -> Failure {
 pub(super) fn unanswered(port: &Port, words: &[Bytes]) -> Failure {
     let name = echoed(&words[0]);
     if name.eq_ignore_ascii_case("AUTH") && 1 < words.len() {
-        return SYNTAX_ERROR.into();
+        return SYNTAX_ERROR;
     }
     if ConnectionCommand::named(&words[0]).is_some() {
         let name = name.to_ascii_lowercase();
-        return Failure(format!("ERR wrong number of arguments for '{name}' command").into());
+        return Failure::new(
+            FailureKind::WrongArity,
+            format!("wrong number of arguments for '{name}' command"),
+        );
     }
     if Operation::named(&words[0]).is_some() {
         let parsed = port.node.parse(&words[0], words[1..].to_vec());
-        return parsed.err().unwrap_or_else(|| SYNTAX_ERROR.into());
+        return parsed.err().unwrap_or_else(|| SYNTAX_ERROR);
     }
     let mut args = String::new();
     for word in &words[1..] {
@@ -187,7 +188,7 @@ pub(super) fn unanswered(port: &Port, words: &[Bytes]) -> Failure {
         }
         args.extend(["'", &*echoed(&word[..word.len().min(room)]), "' "]);
     }
-    Failure(format!("ERR unknown command '{name}', with args beginning with: {args}").into())
+    Failure::from(format!("unknown command '{name}', with args beginning with: {args}"))
 }
 
 /// Answers `HELP` of a command with subcommands, and refuses a subcommand that it lacks.
@@ -219,10 +220,11 @@ pub(super) fn subcommand(name: &str, word: &[u8]) -> Option<Result<Output, Failu
 /// Returns the error for a subcommand with more than its optional arguments.
 pub(super) fn too_many_for(name: &str, word: &[u8]) -> Failure {
     let word = echoed(word);
-    let why = format!(
-        "ERR unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP."
+    let why = Failure::new(
+        FailureKind::UnknownSubcommand,
+        format!("unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP."),
     );
-    Failure(why.into())
+    why
 }
 
 /// Answers `CONFIG`.
@@ -231,12 +233,15 @@ pub(super) async fn config(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
         (b"GET", patterns @ [_, ..]) => Ok(settings(port, patterns)),
         (b"SET", [_, _, ..]) if words.len().is_multiple_of(2) => configure(port, words).await,
         (b"SET", [] | [_]) => Err(wrong_number_for("CONFIG", what)),
-        (b"SET", _) => Err(SYNTAX_ERROR.into()),
+        (b"SET", _) => Err(SYNTAX_ERROR),
         (b"RESETSTAT", []) => {
             port.stats().reset();
             Ok(Output::Done)
         }
-        _ => Err("ERR unknown subcommand or wrong number of arguments for 'CONFIG'".into()),
+        _ => Err(Failure::new(
+            FailureKind::UnknownSubcommand,
+            "unknown subcommand or wrong number of arguments for 'CONFIG'",
+        )),
     }
 }
 
@@ -263,7 +268,7 @@ async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
     if let Some(policy) = policy {
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         if let Err(error) = port.node.set_eviction(policy, deadline).await {
-            return Ok(port.failure(&error, None, true));
+            return Err(port.failure(&error, None, true));
         }
     }
     if let Some(flags) = notify {
@@ -278,7 +283,7 @@ async fn configure(port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
 
 fn refused(name: &[u8], why: &str) -> Failure {
     let name = echoed(name);
-    Failure(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}").into())
+    Failure::from(format!("CONFIG SET failed (possibly related to argument '{name}') - {why}"))
 }
 
 /// Says why a setting of the node cannot take this value.
@@ -291,10 +296,10 @@ fn not_set(port: &Port, name: &Bytes, value: &[u8]) -> Failure {
         }
         _ => {
             let why = format!(
-                "ERR Unknown option or number of arguments for CONFIG SET - '{}'",
+                "Unknown option or number of arguments for CONFIG SET - '{}'",
                 echoed(name)
             );
-            return Failure(why.into());
+            return Failure::from(why);
         }
     };
     match integer(value) {

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, echoed, integer};
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::access::{Grant, User, Users};
 use steadfast_state::entry::call::Output;
 use steadfast_state::permissions::Need;
@@ -36,13 +36,13 @@ pub(super) async fn answer(
             let named = permissions::all().filter(|it| it.is_named_by(&group));
             let names: Vec<_> = named.map(|it| it.name.to_ascii_lowercase()).collect();
             if names.is_empty() {
-                return Err(Failure(format!("ERR Unknown category '{}'", echoed(asked)).into()));
+                return Err(format!("Unknown category '{}'", echoed(asked)).into());
             }
             list(names)
         }
         (b"GENPASS", [] | [_]) => {
             let bits = Some(number(words, 256)?).filter(|bits| (1..=4_096).contains(bits));
-            let bits = bits.ok_or("ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096")?;
+            let bits = bits.ok_or("ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096")?;
             let digits = secret::random::<512>().map(|byte| format!("{byte:02x}")).concat();
             text(&digits[..bits.div_ceil(4)])
         }
@@ -77,7 +77,12 @@ pub(super) async fn answer(
         }
         // Each change is on disk before it is answered.
         (b"SAVE", []) => Output::Done,
-        _ => return Err("ERR unknown subcommand or wrong number of arguments for 'ACL'".into()),
+        _ => {
+            return Err(Failure::new(
+                FailureKind::UnknownSubcommand,
+                "unknown subcommand or wrong number of arguments for 'ACL'",
+            ));
+        }
     })
 }
 
@@ -85,7 +90,7 @@ pub(super) async fn answer(
 fn dry_run(port: &Port, name: &[u8], command: &[Bytes]) -> Result<Output, Failure> {
     let users = known(port)?;
     let not_found =
-        |what, word: &[u8]| Failure(format!("ERR {what} '{}' not found", echoed(word)).into());
+        |what, word: &[u8]| Failure::from(format!("{what} '{}' not found", echoed(word)));
     let user = users.users.get(&*String::from_utf8_lossy(name));
     let user = user.ok_or_else(|| not_found("User", name))?;
     permissions::all()
@@ -110,7 +115,8 @@ fn groups() -> BTreeSet<&'static str> {
 
 /// Returns the users that this node knows, `default` among them.
 fn known(port: &Port) -> Result<Users, Failure> {
-    let users = port.node.users().map_err(|why| Failure(format!("LOADING {why}").into()))?;
+    let users =
+        port.node.users().map_err(|why| Failure::new(FailureKind::Loading, why.to_string()))?;
     let mut users = Users::clone(&users);
     let own = Grant { is_admin: true, ..Grant::default() }.into();
     users.users.insert(DEFAULT_USER.to_owned(), User { is_enabled: true, own, ..User::default() });
@@ -145,8 +151,9 @@ async fn delete_users(port: &Port, login: &Login, names: &[Bytes]) -> Result<Out
             Err(EditError::NotFound(..)) => {}
             Err(error) if deleted == 0 => return Err(error),
             Err(error) => {
-                return Ok(Output::Failed(format!(
-                    "UNKNOWN {deleted} users are deleted, then: {error}"
+                return Ok(Output::Failed(Failure::new(
+                    FailureKind::OutcomeUnknown,
+                    format!("{deleted} users are deleted, then: {error}"),
                 )));
             }
         }
@@ -156,9 +163,9 @@ async fn delete_users(port: &Port, login: &Login, names: &[Bytes]) -> Result<Out
 
 fn failure(port: &Port, error: &EditError) -> Output {
     match error {
-        EditError::Request(error) => port.failure(error, None, true),
+        EditError::Request(error) => port.failure(error, None, true).into(),
         EditError::Invalid(_) | EditError::NotFound(..) | EditError::InUse(_) => {
-            Output::Failed(format!("ERR {error}"))
+            Output::Failed(error.to_string().into())
         }
     }
 }

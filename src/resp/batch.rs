@@ -9,7 +9,7 @@ use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::Transacted;
-use steadfast_state::commands::{Operation, limit};
+use steadfast_state::commands::Operation;
 use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
 
@@ -150,7 +150,9 @@ impl Batch {
                 Outcome::Answered(vec![concatenate(outputs)])
             }
             Ok(Transacted::Ran(outputs)) => Outcome::Answered(outputs),
-            Ok(Transacted::Aborted(why)) if has_overflow => Outcome::Answered(vec![cause(&why.0)]),
+            Ok(Transacted::Aborted(why)) if has_overflow => {
+                Outcome::Answered(vec![why.into_cause().into()])
+            }
             // Each attempt may run a script until its time is up.
             Ok(Transacted::Aborted(_)) if calls.iter().any(|it| it.script().is_some()) => {
                 Outcome::TooLarge(1)
@@ -170,16 +172,6 @@ impl Batch {
         self.commands.iter_mut().zip(calls).for_each(|(command, call)| command.call = call);
         (self, outcome)
     }
-}
-
-/// Turns the error of an aborted transaction into that of the call which caused it.
-fn cause(aborted: &str) -> Output {
-    let why = aborted.split_once(": ").map_or(aborted, |(_, why)| why);
-    Output::Failed(if why.starts_with(limit::MEMORY) {
-        why.to_owned()
-    } else {
-        format!("ERR {why}")
-    })
 }
 
 /// Whether an error is about the commands that were sent, rather than the shard's availability.

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_state::commands::Failure;
-use steadfast_state::commands::args::{NOT_AN_INTEGER, integer, wrong_number_for};
+use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, integer, wrong_number_for};
 use steadfast_state::entry::call::Output;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::about::{SYNTAX_ERROR, too_many_for};
+use super::about::too_many_for;
 use crate::access::DEFAULT_USER;
 
 /// The client disconnected, or its connection must close.
@@ -154,7 +154,7 @@ impl Clients {
                 let known = [&b"normal"[..], b"master", b"replica", b"slave", b"pubsub"];
                 if !known.contains(&&of[..]) {
                     let of = of.escape_ascii();
-                    return Err(Failure(format!("ERR Unknown client type '{of}'").into()));
+                    return Err(format!("Unknown client type '{of}'").into());
                 }
                 let connected = self.connected();
                 let alike = connected.values().filter(|client| client.kind().as_bytes() == of);
@@ -163,9 +163,9 @@ impl Clients {
             [what, numbers @ ..] if what.eq_ignore_ascii_case(b"ID") && !numbers.is_empty() => {
                 let numbers = numbers.iter().map(|it| integer(it).map(i64::cast_unsigned));
                 let numbers = numbers.collect::<Option<Vec<_>>>();
-                Some(numbers.ok_or("ERR Invalid client ID")?)
+                Some(numbers.ok_or("Invalid client ID")?)
             }
-            _ => return Err(SYNTAX_ERROR.into()),
+            _ => return Err(SYNTAX_ERROR),
         };
         let now = self.now();
         let mut lines = String::new();
@@ -192,12 +192,12 @@ impl Clients {
         if let [address] = words {
             let connected = self.connected();
             let found = connected.values().find(|it| it.address.to_string().as_bytes() == address);
-            found.ok_or("ERR No such client")?.cut();
+            found.ok_or("No such client")?.cut();
             return Ok(Output::Done);
         }
         let (filters, rest) = words.as_chunks();
         if !rest.is_empty() {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX_ERROR);
         }
         let mut spares_me = true;
         let mut is_meant: Vec<IsMeant> = Vec::new();
@@ -205,7 +205,7 @@ impl Clients {
             let of = of.clone();
             is_meant.push(match what.to_ascii_uppercase().as_slice() {
                 b"ID" => {
-                    let of = number(&of).ok_or("ERR client-id should be greater than 0")?;
+                    let of = number(&of).ok_or("client-id should be greater than 0")?;
                     Box::new(move |client| client.number == of)
                 }
                 b"ADDR" => Box::new(move |it| it.address.to_string().as_bytes() == of),
@@ -216,8 +216,8 @@ impl Clients {
                 b"TYPE" => {
                     let kinds = ["normal", "pubsub", "master", "replica", "slave"];
                     if !kinds.iter().any(|kind| of.eq_ignore_ascii_case(kind.as_bytes())) {
-                        let why = format!("ERR Unknown client type '{}'", of.escape_ascii());
-                        return Err(Failure(why.into()));
+                        let why = format!("Unknown client type '{}'", of.escape_ascii());
+                        return Err(why.into());
                     }
                     Box::new(move |it| of.eq_ignore_ascii_case(it.kind().as_bytes()))
                 }
@@ -226,7 +226,7 @@ impl Clients {
                     spares_me = false;
                     continue;
                 }
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             });
         }
         let connected = self.connected();
@@ -243,10 +243,10 @@ impl Clients {
             [of] => (of, Output::Nil),
             [of, how] if how.eq_ignore_ascii_case(b"TIMEOUT") => (of, Output::Nil),
             [of, how] if how.eq_ignore_ascii_case(b"ERROR") => {
-                let why = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
-                (of, Output::Failed(why.to_owned()))
+                let why = Failure::custom("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+                (of, why.into())
             }
-            [_, _] => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
+            [_, _] => return Err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
             [] => return Err(wrong_number_for("CLIENT", b"UNBLOCK")),
             _ => return Err(too_many_for("CLIENT", b"UNBLOCK")),
         };
@@ -417,7 +417,7 @@ mod tests {
         assert_eq!((listed(""), listed("ID 1 3 7"), listed("TYPE replica")), (Ok(3), Ok(2), Ok(0)));
         assert!(listed("TYPE x").is_err() && listed("ID x").is_err() && listed("X").is_err());
         let kill = |text| clients.kill(&words(text), &me);
-        assert_eq!(kill("127.0.0.1:9"), Err("ERR No such client".into()));
+        assert_eq!(kill("127.0.0.1:9"), Err("No such client".into()));
         assert_eq!(kill("ID 2 ADDR 127.0.0.1:3"), Ok(Output::Integer(0)));
         assert_eq!(kill("ID 2"), Ok(Output::Integer(1)));
         assert_eq!([me.is_cut(), other.is_cut(), third.is_cut()], [false, true, false]);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{NodeId, Slot};
 use steadfast_raft::node::api::{Routing, ShardRoute};
 use steadfast_raft::service::Node;
-use steadfast_state::commands::Failure;
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 
 use super::port::Port;
@@ -50,8 +50,7 @@ pub(super) async fn answer(
 ) -> Result<Output, Failure> {
     let Some(cluster) = port.cluster else {
         return Err(
-            "ERR This instance has cluster support disabled: use the port of --redis-cluster"
-                .into(),
+            "This instance has cluster support disabled: use the port of --redis-cluster".into()
         );
     };
     let routing = port.node.routing();
@@ -63,26 +62,34 @@ pub(super) async fn answer(
         (b"INFO", []) => text(&places.info()),
         (b"MYID", []) => match port.node.status().member {
             Some((_, node)) => text(&places.id(node)),
-            None => return Err("CLUSTERDOWN this node belongs to no cluster yet".into()),
+            None => {
+                return Err(Failure::new(
+                    FailureKind::ClusterDown,
+                    "this node belongs to no cluster yet",
+                ));
+            }
         },
         (b"KEYSLOT", [key]) => Output::Integer(Slot::of_bytes(key).number().into()),
         (b"COUNTKEYSINSLOT", [slot]) => scan::count_in_slot(node, parse_slot(slot)?).await,
         (b"GETKEYSINSLOT", [slot, count]) => {
             let count = str::from_utf8(count).ok().and_then(|it| it.parse().ok());
-            let count = count.ok_or("ERR Invalid number of keys")?;
+            let count = count.ok_or("Invalid number of keys")?;
             scan::keys_in_slot(node, parse_slot(slot)?, count).await
         }
         (other, _) => {
             let other = other.escape_ascii();
-            let why = format!("ERR unknown subcommand or wrong number of arguments for '{other}'");
-            return Err(Failure(why.into()));
+            let why = Failure::new(
+                FailureKind::UnknownSubcommand,
+                format!("unknown subcommand or wrong number of arguments for '{other}'"),
+            );
+            return Err(why);
         }
     })
 }
 
 fn parse_slot(text: &[u8]) -> Result<Slot, Failure> {
     let slot = str::from_utf8(text).ok().and_then(|it| it.parse().ok()).and_then(Slot::new);
-    slot.ok_or_else(|| "ERR Invalid slot".into())
+    slot.ok_or_else(|| "Invalid slot".into())
 }
 
 struct Places<'a> {

@@ -112,7 +112,7 @@ where
             wire.held.executed(parser.held_bytes(), session.transaction.park());
         }
         if let Some(error) = broken {
-            session.refuse(&format!("ERR {error}"), wire);
+            session.refuse(error.to_string().into(), wire);
             wire.send(0).await?;
             wire.drain_input().await;
             return Ok(());

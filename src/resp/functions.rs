@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::args::echoed;
 use steadfast_state::commands::pattern::matches;
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use steadfast_state::entry::library::{Function, Libraries};
 use tokio::time::Instant;
@@ -19,19 +19,17 @@ pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
         && let Err(error) =
             port.node.sync_libraries(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await
     {
-        return Ok(port.failure(&error, None, false));
+        return Err(port.failure(&error, None, false));
     }
     match (what.to_ascii_uppercase().as_slice(), words) {
         (b"LOAD", [options @ .., code]) => match options.iter().find(|it| !is(it, "REPLACE")) {
-            Some(other) => {
-                Err(Failure(format!("ERR Unknown option given: {}", echoed(other)).into()))
-            }
+            Some(other) => Err(format!("Unknown option given: {}", echoed(other)).into()),
             None => load(port, code, !options.is_empty()).await,
         },
         (b"DELETE", [name]) => {
             let name = String::from_utf8_lossy(name);
             edit(port, Output::Done, |all| {
-                Ok(all.by_name.remove(&*name).map(drop).ok_or("ERR Library not found")?)
+                Ok(all.by_name.remove(&*name).map(drop).ok_or("Library not found")?)
             })
             .await
         }
@@ -42,7 +40,7 @@ pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
             })
             .await
         }
-        (b"FLUSH", [_]) => Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into()),
+        (b"FLUSH", [_]) => Err("FUNCTION FLUSH only supports SYNC|ASYNC option".into()),
         (b"LIST", options) => list(&port.node.libraries(), options),
         (b"STATS", []) => {
             let all = &port.node.libraries().by_name;
@@ -52,11 +50,14 @@ pub(super) async fn answer(port: &Port, what: &[u8], words: &[Bytes]) -> Result<
             Ok(map([("running_script", Output::Nil), ("engines", map([("LUA", lua)]))]))
         }
         // Scripts have a short time limit.
-        (b"KILL", []) => Err("NOTBUSY No scripts in execution right now.".into()),
+        (b"KILL", []) => Err(Failure::custom("NOTBUSY No scripts in execution right now.")),
         (b"DUMP" | b"RESTORE", _) => {
-            Err("ERR libraries are copied by FUNCTION LIST WITHCODE and FUNCTION LOAD".into())
+            Err("libraries are copied by FUNCTION LIST WITHCODE and FUNCTION LOAD".into())
         }
-        _ => Err("ERR unknown subcommand or wrong number of arguments for 'FUNCTION'".into()),
+        _ => Err(Failure::new(
+            FailureKind::UnknownSubcommand,
+            "unknown subcommand or wrong number of arguments for 'FUNCTION'",
+        )),
     }
 }
 
@@ -64,12 +65,12 @@ async fn load(port: &Port, code: &Bytes, replaces: bool) -> Result<Output, Failu
     let (name, library) = port.node.read_library(code.clone()).await?;
     let add = |all: &mut Libraries| {
         if all.by_name.remove(&name).is_some() && !replaces {
-            return Err(Failure(format!("ERR Library '{name}' already exists").into()));
+            return Err(format!("Library '{name}' already exists").into());
         }
         if let Some((_, taken)) =
             library.functions.iter().find_map(|it| all.find(it.name.as_bytes()))
         {
-            return Err(Failure(format!("ERR Function {} already exists", taken.name).into()));
+            return Err(format!("Function {} already exists", taken.name).into());
         }
         all.by_name.insert(name.clone(), library.clone());
         Ok(())
@@ -84,7 +85,7 @@ async fn edit(
 ) -> Result<Output, Failure> {
     match port.node.edit_libraries(edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await {
         Ok(edited) => edited.map(|()| answer),
-        Err(error) => Ok(port.failure(&error, None, true)),
+        Err(error) => Err(port.failure(&error, None, true)),
     }
 }
 
@@ -94,9 +95,9 @@ fn list(all: &Libraries, options: &[Bytes]) -> Result<Output, Failure> {
         match option.to_ascii_uppercase().as_slice() {
             b"WITHCODE" => with_code = true,
             b"LIBRARYNAME" => {
-                pattern = options.next().ok_or("ERR library name argument was not given")?
+                pattern = options.next().ok_or("library name argument was not given")?
             }
-            _ => return Err(Failure(format!("ERR Unknown argument {}", echoed(option)).into())),
+            _ => return Err(format!("Unknown argument {}", echoed(option)).into()),
         }
     }
     let function = |it: &Function| {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use tokio::time::Instant;
 
@@ -25,8 +26,11 @@ pub(super) async fn of_all(port: &Port, name: &str) -> Output {
                 Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
                 Err(error) => error.to_string(),
             };
-            Ok(Output::Failed(format!("UNKNOWN {why}; the same command deletes the rest")))
+            Ok(Output::Failed(Failure::new(
+                FailureKind::OutcomeUnknown,
+                format!("{why}; the same command deletes the rest"),
+            )))
         }
     };
-    answered.unwrap_or_else(|error| port.failure(&error, None, false))
+    answered.unwrap_or_else(|error| port.failure(&error, None, false).into())
 }

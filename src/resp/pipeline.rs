@@ -258,7 +258,7 @@ impl Pipeline {
     fn fail(&mut self, batch: Batch, error: &RequestError, port: &Port) {
         self.has_written |= batch.writes() && matches!(error, RequestError::Unknown(_));
         for Pending { place, slot, writes, .. } in batch.commands {
-            self.answer(place, port.failure(error, Some(slot), writes));
+            self.answer(place, port.failure(error, Some(slot), writes).into());
         }
         if depends_on_commands(error) {
             return;
@@ -270,7 +270,7 @@ impl Pipeline {
             self.waiting.extract_if(.., is_behind).collect::<Vec<_>>()
         {
             // Whatever the outcome of the earlier commands, these changed nothing.
-            self.answer(place, port.failure(error, Some(slot), false));
+            self.answer(place, port.failure(error, Some(slot), false).into());
         }
     }
 
@@ -288,8 +288,8 @@ impl Pipeline {
         answers.fill(None);
         self.bytes -= bytes;
         self.waiting.retain(|command| !parts.contains(&command.place));
-        let why = "ERR the answer would be too large; ask for fewer keys at once";
-        self.answer(parts.start, Output::Failed(why.to_owned()));
+        let why = "the answer would be too large; ask for fewer keys at once";
+        self.answer(parts.start, Output::Failed(why.into()));
         self.replies[0] = Reply::Of(parts.start);
     }
 

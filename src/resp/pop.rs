@@ -21,8 +21,8 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
 use steadfast_raft::service::Node;
-use steadfast_state::commands::Operation;
 use steadfast_state::commands::wait::{Awaited, Wait};
+use steadfast_state::commands::{Failure, Operation};
 use steadfast_state::entry::call::{Call, Output};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -73,7 +73,7 @@ where
 {
     if limits::BATCH_CALLS_MAX < wait.awaited.len() {
         let most = limits::BATCH_CALLS_MAX;
-        return Ok(Output::Failed(format!("ERR a client waits for {most} keys at most")));
+        return Ok(Output::Failed(format!("a client waits for {most} keys at most").into()));
     }
     session.port.lines.pace(wait.awaited.len()).await;
     // Slices would pin the whole read buffer.
@@ -138,8 +138,10 @@ impl Pop {
         }
         // The call is also copied into the queues of its keys.
         if !wire.held.park_commands(2 * memory_bytes(&self.call.words)) {
-            let why = "OOM the node has no memory left for blocked commands; wait for fewer keys, or try again later";
-            return Ok(Output::Failed(why.to_owned()));
+            let why = Failure::custom(
+                "OOM the node has no memory left for blocked commands; wait for fewer keys, or try again later",
+            );
+            return Ok(why.into());
         }
         // Flush earlier replies before blocking.
         wire.send(0).await?;
@@ -269,7 +271,7 @@ impl Pop {
     /// Returns the error reply.
     fn failure(&self, error: &RequestError) -> Output {
         let slot = self.wait.awaited.first().map(|it| Slot::of_bytes(&it.key));
-        self.port.failure(error, slot, true)
+        self.port.failure(error, slot, true).into()
     }
 }
 

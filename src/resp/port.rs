@@ -7,7 +7,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{RequestError, Route};
 use steadfast_raft::service::Node;
-use steadfast_state::commands::Operation;
+use steadfast_state::commands::{Failure, FailureKind, Operation};
 use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
 
@@ -78,21 +78,29 @@ impl Port {
     }
 
     /// Catches up with the function libraries, from which an `FCALL` takes its code when it is parsed.
-    pub(super) async fn sync_libraries(&self) -> Result<(), Output> {
+    pub(super) async fn sync_libraries(&self) -> Result<(), Failure> {
         let synced = self.node.sync_libraries(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
         synced.map_err(|error| self.failure(&error, None, false))
     }
 
     /// Returns the error reply for a command on this slot. A read-only command never has an unknown outcome.
-    pub(super) fn failure(&self, error: &RequestError, slot: Option<Slot>, writes: bool) -> Output {
+    pub(super) fn failure(
+        &self,
+        error: &RequestError,
+        slot: Option<Slot>,
+        writes: bool,
+    ) -> Failure {
         if let (RequestError::Unknown(why), false) = (error, writes) {
-            return Output::Failed(format!("TRYAGAIN {why}"));
+            return Failure::new(FailureKind::TryAgain, why.to_string());
         }
         if let (RequestError::Elsewhere(there), Some(cluster), Some(slot)) =
             (error, &self.cluster, slot)
             && let Some((host, port)) = cluster.address(&there.http)
         {
-            return Output::Failed(format!("MOVED {} {host}:{port}", slot.number()));
+            return Failure::new(
+                FailureKind::Custom,
+                format!("MOVED {} {host}:{port}", slot.number()),
+            );
         }
         reply::failure(error)
     }

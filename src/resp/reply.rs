@@ -5,6 +5,7 @@ use std::io::{self, IoSlice};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_raft::node::api::{Refusal, RequestError};
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
@@ -12,9 +13,10 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 const SHARED_BYTES_MIN: usize = 8 << 10;
 /// Most buffers per vectored write.
 const PIECES_MAX: usize = 16;
-/// The error codes on which clients resend by themselves: some a whole pipeline.
-const RETRY_CODES: [&str; 3] = ["TRYAGAIN ", "CLUSTERDOWN ", "LOADING "];
-/// The code that replaces them where that could repeat a write.
+/// The errors on which clients resend by themselves: some a whole pipeline.
+const RETRIED: [FailureKind; 3] =
+    [FailureKind::TryAgain, FailureKind::ClusterDown, FailureKind::Loading];
+/// The code that replaces theirs where that could repeat a write.
 const NO_RETRY_CODE: &[u8] = b"-NOTAPPLIED ";
 
 /// The version of the protocol that a client asked for.
@@ -90,7 +92,7 @@ impl Answers {
                 self.put_count(if is_map { b'%' } else { b'*' }, pairs.len());
                 self.put_pairs(pairs, protocol, !is_map);
             }
-            Output::Failed(text) => self.put_failure(text),
+            Output::Failed(failure) => self.put_failure(failure),
             Output::Error(text) => self.put_text(b'-', text),
             Output::Publishing(answer, _) => self.put(answer, protocol),
         }
@@ -111,15 +113,18 @@ impl Answers {
     }
 
     /// Appends an error, with a code that clients do not retry on.
-    fn put_failure(&mut self, text: &str) {
-        let Some(code) = RETRY_CODES.into_iter().find(|code| text.starts_with(code)) else {
-            return self.put_text(b'-', text);
-        };
-        self.cut();
-        self.retry_codes.push((self.pieces.len(), code));
-        self.bytes += NO_RETRY_CODE.len();
-        self.pieces.push_back(Bytes::from_static(NO_RETRY_CODE));
-        self.put_line(&text[code.len()..]);
+    fn put_failure(&mut self, failure: &Failure) {
+        let code = failure.kind().prefix();
+        if RETRIED.contains(&failure.kind()) {
+            self.cut();
+            self.retry_codes.push((self.pieces.len(), code));
+            self.bytes += NO_RETRY_CODE.len();
+            self.pieces.push_back(Bytes::from_static(NO_RETRY_CODE));
+        } else {
+            self.last.put_u8(b'-');
+            self.last.put_slice(code.as_bytes());
+        }
+        self.put_line(failure.message());
     }
 
     /// Whether some are errors that a client could retry.
@@ -261,34 +266,44 @@ pub(super) fn count(count: impl TryInto<i64>) -> Output {
     Output::Integer(count.try_into().unwrap_or(i64::MAX))
 }
 
+/// Whether a reply says that its command was certainly not applied.
+pub(super) fn is_refusal(reply: &Output) -> bool {
+    reply.failure().is_some_and(|failure| failure.kind() != FailureKind::OutcomeUnknown)
+}
+
 /// Returns the error reply for a failed command.
 ///
 /// Clients retry automatically after `TRYAGAIN`, `CLUSTERDOWN` and `LOADING`, so these are used only if the
 /// command was certainly not applied. In a pipeline, [`Answers`] may withhold them even then.
-pub(super) fn failure(error: &RequestError) -> Output {
-    Output::Failed(match error {
+pub(super) fn failure(error: &RequestError) -> Failure {
+    let refusal = match error {
         RequestError::Unknown(why) => {
-            format!("UNKNOWN the write may or may not have been applied: {why}")
+            let why = format!("the write may or may not have been applied: {why}");
+            return Failure::new(FailureKind::OutcomeUnknown, why);
         }
-        RequestError::Elsewhere(why) => format!("TRYAGAIN {why}"),
-        RequestError::NotApplied(why) => match why {
-            Refusal::Forbidden { .. } => format!("NOPERM {why}"),
-            Refusal::Founding { .. } => format!("LOADING {why}"),
-            Refusal::OverLimit(violation) => violation.to_redis_error(),
-            Refusal::NoCluster | Refusal::NoLeader { .. } | Refusal::Halted { .. } => {
-                format!("CLUSTERDOWN {why}")
-            }
-            Refusal::DiskFull { .. } | Refusal::MemoryFull { .. } | Refusal::KeyFull { .. } => {
-                format!("OOM command not allowed: {why}")
-            }
-            Refusal::OldRelease
-            | Refusal::TooStale { .. }
-            | Refusal::Behind { .. }
-            | Refusal::Overloaded { .. }
-            | Refusal::LogFull { .. }
-            | Refusal::Stopping { .. } => format!("TRYAGAIN {why}"),
-        },
-    })
+        RequestError::Elsewhere(why) => {
+            return Failure::new(FailureKind::TryAgain, why.to_string());
+        }
+        RequestError::NotApplied(refusal) => refusal,
+    };
+    let kind = match refusal {
+        Refusal::OverLimit(violation) => return Failure::from(&**violation),
+        Refusal::Forbidden { .. } => FailureKind::NoPermission,
+        Refusal::Founding { .. } => FailureKind::Loading,
+        Refusal::NoCluster | Refusal::NoLeader { .. } | Refusal::Halted { .. } => {
+            FailureKind::ClusterDown
+        }
+        Refusal::DiskFull { .. } | Refusal::MemoryFull { .. } | Refusal::KeyFull { .. } => {
+            FailureKind::OutOfMemory
+        }
+        Refusal::OldRelease
+        | Refusal::TooStale { .. }
+        | Refusal::Behind { .. }
+        | Refusal::Overloaded { .. }
+        | Refusal::LogFull { .. }
+        | Refusal::Stopping { .. } => FailureKind::TryAgain,
+    };
+    Failure::new(kind, refusal.to_string())
 }
 
 #[cfg(test)]
@@ -332,7 +347,7 @@ mod tests {
         .await;
         let set = Output::Set(vec![text("a")]);
         check(set, "*1\\r\\n$1\\r\\na\\r\\n", "~1\\r\\n$1\\r\\na\\r\\n").await;
-        let failed = Output::Failed("ERR a\r\n+OK".into());
+        let failed = Output::Failed("a\r\n+OK".into());
         check(failed, "-ERR a  +OK\\r\\n", "-ERR a  +OK\\r\\n").await;
     }
 

@@ -7,11 +7,10 @@ use steadfast_raft::node::api::{Listed, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::cursors::ScanError;
 use steadfast_state::commands::Failure;
-use steadfast_state::commands::args::{self, NOT_AN_INTEGER, integer};
+use steadfast_state::commands::args::{self, NOT_AN_INTEGER, SYNTAX_ERROR, integer};
 use steadfast_state::commands::pattern::{literal_prefix, matches};
 use steadfast_state::entry::call::Output;
 
-use super::about::SYNTAX_ERROR;
 use super::reply::{count, failure, text};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
@@ -30,19 +29,19 @@ pub(super) async fn scan(node: &Node, cursor: &[u8], options: &[Bytes]) -> Resul
                 count = number.ok().filter(|count| 0 < *count).ok_or(SYNTAX_ERROR)?;
             }
             b"TYPE" => kind = Some(value),
-            _ => return Err(SYNTAX_ERROR.into()),
+            _ => return Err(SYNTAX_ERROR),
         }
     }
     if !rest.is_empty() {
-        return Err(SYNTAX_ERROR.into());
+        return Err(SYNTAX_ERROR);
     }
     // The pattern's literal prefix bounds the search.
     let (keys, next) = match node.scan(args::cursor(cursor)?, literal_prefix(pattern), count).await
     {
         Ok(page) => page,
-        Err(ScanError::Unread(error)) => return Ok(failure(&error)),
+        Err(ScanError::Unread(error)) => return Err(failure(&error)),
         Err(error @ ScanError::BadCursor) => {
-            return Err(Failure(format!("ERR invalid cursor: {error}; begin with 0").into()));
+            return Err(format!("invalid cursor: {error}; begin with 0").into());
         }
     };
     let is_wanted = |it: &Listed| {
@@ -65,8 +64,8 @@ pub(super) async fn matching(node: &Node, pattern: &[u8]) -> Result<Output, Fail
     });
     match walked.await {
         Ok(true) => Ok(sorted(keys)),
-        Ok(false) => Err("ERR too many keys match; use SCAN".into()),
-        Err(error) => Ok(failure(&error)),
+        Ok(false) => Err("too many keys match; use SCAN".into()),
+        Err(error) => Err(failure(&error)),
     }
 }
 
@@ -77,7 +76,7 @@ pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> Output {
         found += u64::from(Slot::of_bytes(key) == slot);
         true
     });
-    walked.await.map_or_else(|error| failure(&error), |_| count(found))
+    walked.await.map_or_else(|error| failure(&error).into(), |_| count(found))
 }
 
 /// Answers `CLUSTER GETKEYSINSLOT`.
@@ -89,7 +88,7 @@ pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> Ou
         }
         keys.len() < keys_max
     });
-    walked.await.map_or_else(|error| failure(&error), |_| sorted(keys))
+    walked.await.map_or_else(|error| failure(&error).into(), |_| sorted(keys))
 }
 
 /// Calls `see` with each key that has `prefix`, while it returns true. Returns whether it saw all.

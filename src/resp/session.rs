@@ -6,9 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::Consistency;
-use steadfast_state::commands::args::{NOT_AN_INTEGER, database, integer, wrong_number_for};
+use steadfast_state::commands::args::{
+    NOT_AN_INTEGER, SYNTAX_ERROR, database, integer, wrong_number_for,
+};
 use steadfast_state::commands::wait::Wait;
-use steadfast_state::commands::{Failure, Keys, Operation};
+use steadfast_state::commands::{Failure, FailureKind, Keys, Operation};
 use steadfast_state::entry::call::{Call, Output};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
@@ -21,7 +23,7 @@ use super::connection_commands::ConnectionCommand;
 use super::parser::Request;
 use super::pipeline::{NoRoom, Pipeline};
 use super::port::Port;
-use super::reply::{Protocol, count, map, text};
+use super::reply::{Protocol, count, is_refusal, map, text};
 use super::split::{Split, split};
 use super::subscriptions::{Change, Subscriptions};
 use super::transaction::{Transaction, is_fcall, is_publish};
@@ -114,7 +116,7 @@ impl Session {
                 _ => permissions::check(rights, words).map(|()| true),
             }
         })?;
-        if is_known == Some(false) { Err("ERR unknown subcommand".into()) } else { Ok(()) }
+        if is_known == Some(false) { Err("unknown subcommand".into()) } else { Ok(()) }
     }
 
     /// Whether commands run as they arrive: the client is logged in and not queueing a transaction.
@@ -145,8 +147,8 @@ impl Session {
     }
 
     /// Answers with an error.
-    pub(super) fn refuse<S>(&self, why: &str, wire: &mut Wire<S>) {
-        wire.answers.put(&Output::Failed(why.to_owned()), self.protocol);
+    pub(super) fn refuse<S>(&self, why: Failure, wire: &mut Wire<S>) {
+        wire.answers.put(&why.into(), self.protocol);
     }
 
     /// Executes pipelined commands and replies to each, in order.
@@ -167,7 +169,7 @@ impl Session {
                     }
                     if let Some(Err(failed)) = &libraries_synced {
                         self.transaction.abort();
-                        pipeline.answered(failed.clone());
+                        pipeline.answered(failed.clone().into());
                         continue;
                     }
                     self.dispatch(words)
@@ -295,9 +297,9 @@ impl Session {
         self.transaction.refused(name, &[]);
         let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
         let why = format!(
-            "ERR the command is too long: a word has at most {bytes} bytes, and all have {in_all}"
+            "the command is too long: a word has at most {bytes} bytes, and all have {in_all}"
         );
-        Dispatch::Refused(Failure(why.into()))
+        Dispatch::Refused(Failure::from(why))
     }
 
     /// Decides how a command is executed.
@@ -360,20 +362,20 @@ impl Session {
             // A page in a browser may send requests here, with commands in them.
             ("POST" | "HOST:", _) => {
                 self.quit = true;
-                Err("ERR this is no HTTP port".into())
+                Err("this is no HTTP port".into())
             }
             _ if self.needs_login() => {
                 let known =
                     own.map(|own| own.name).or_else(|| Some(Operation::named(&words[0])?.1.name));
                 let stranger = Actor::unknown(self.client.address().ip());
                 self.port.gate.audit.refused(&stranger, "auth", known.unwrap_or("none"));
-                Err("NOAUTH Authentication required.".into())
+                Err(Failure::custom("NOAUTH Authentication required."))
             }
             ("MULTI", []) => self.transaction.begin(),
             ("EXEC", []) => Ok(self.exec().await),
             ("DISCARD", []) => self.transaction.discard(),
             ("WATCH", [_, ..]) if self.transaction.is_open() => {
-                Err("ERR WATCH inside MULTI is not allowed".into())
+                Err("WATCH inside MULTI is not allowed".into())
             }
             _ if self.transaction.is_open() => self.transaction.enqueue(&self.port, words),
             (name, _) => Ok(self.audited(name, words).await),
@@ -389,9 +391,7 @@ impl Session {
         let (audit, actor) = (Arc::clone(&self.port.gate.audit), self.login.actor.clone());
         let mut change = audit.change(&actor, action);
         let answer = self.answer(name, words).await;
-        if let Output::Failed(why) = &answer
-            && !why.starts_with("UNKNOWN")
-        {
+        if is_refusal(&answer) {
             // Omit the arguments: an unrecognised one may be a password.
             change.outcome = "not_applied";
         } else {
@@ -406,7 +406,7 @@ impl Session {
         let answered = self.immediate(name, &words[1..], words).await;
         let explained = answered.or_else(|why| {
             let is_vague =
-                why.0.starts_with("ERR unknown subcommand") || why.0 == about::SYNTAX_ERROR;
+                matches!(why.kind(), FailureKind::UnknownSubcommand | FailureKind::Syntax);
             let word = words.get(1).filter(|_| is_vague);
             word.and_then(|word| about::subcommand(name, word)).unwrap_or(Err(why))
         });
@@ -469,9 +469,7 @@ impl Session {
             ("SCRIPT", rest) => port.node.script(rest),
             ("SCAN", [cursor, options @ ..]) => scan::scan(node, cursor, options).await,
             ("KEYS", [pattern]) => scan::matching(node, pattern).await,
-            ("FLUSHALL" | "FLUSHDB", options) if !is_flush_mode(options) => {
-                Err(about::SYNTAX_ERROR.into())
-            }
+            ("FLUSHALL" | "FLUSHDB", options) if !is_flush_mode(options) => Err(SYNTAX_ERROR),
             ("DBSIZE" | "RANDOMKEY", []) | ("FLUSHALL" | "FLUSHDB", _) => {
                 Ok(keys::of_all(port, name).await)
             }
@@ -486,15 +484,15 @@ impl Session {
     ) -> Result<Output, Failure> {
         let (port, source) = (&self.port, self.client.address().ip());
         if access::has_no_secrets(&port.node) {
-            return Err("ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into());
+            return Err("AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into());
         }
         let login = port.gate.log_in(&port.node, source, user, secret).await;
         self.login = login.map_err(|error| match error {
             LoginError::Wrong => {
-                "WRONGPASS invalid username-password pair or user is disabled.".into()
+                Failure::custom("WRONGPASS invalid username-password pair or user is disabled.")
             }
-            LoginError::Throttled => Failure(format!("TRYAGAIN {error}").into()),
-            LoginError::NotReady(_) => Failure(format!("LOADING {error}").into()),
+            LoginError::Throttled => Failure::new(FailureKind::TryAgain, error.to_string()),
+            LoginError::NotReady(_) => Failure::new(FailureKind::Loading, error.to_string()),
         })?;
         self.login_deadline = None;
         self.subscriptions.node = self.login.node.clone();
@@ -509,10 +507,10 @@ impl Session {
                 b"2" => (Protocol::Resp2, rest),
                 b"3" => (Protocol::Resp3, rest),
                 version if integer(version).is_some() => {
-                    return Err("NOPROTO unsupported protocol version".into());
+                    return Err(Failure::custom("NOPROTO unsupported protocol version"));
                 }
                 _ => {
-                    return Err("ERR Protocol version is not an integer or out of range".into());
+                    return Err("Protocol version is not an integer or out of range".into());
                 }
             },
         };
@@ -529,14 +527,14 @@ impl Session {
                 }
                 _ => {
                     let option = option.escape_ascii();
-                    return Err(Failure(
-                        format!("ERR Syntax error in HELLO option '{option}'").into(),
-                    ));
+                    return Err(format!("Syntax error in HELLO option '{option}'").into());
                 }
             };
         }
         if self.needs_login() {
-            return Err("NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time".into());
+            return Err(Failure::custom(
+                "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
+            ));
         }
         self.protocol = protocol;
         let number = if protocol == Protocol::Resp2 { 2 } else { 3 };
@@ -575,7 +573,7 @@ impl Session {
                     b"LIB-VER" => said.library_version = of,
                     what => {
                         let what = what.escape_ascii();
-                        return Err(Failure(format!("ERR Unrecognized option '{what}'").into()));
+                        return Err(format!("Unrecognized option '{what}'").into());
                     }
                 }
                 Ok(Output::Done)
@@ -589,17 +587,17 @@ impl Session {
             (b"GETREDIR", []) => Ok(Output::Integer(-1)),
             (b"REPLY", [switch]) if switch.eq_ignore_ascii_case(b"ON") => Ok(Output::Done),
             (b"TRACKING", [switch]) if switch.eq_ignore_ascii_case(b"OFF") => Ok(Output::Done),
-            (b"NO-EVICT" | b"REPLY", [_]) | (b"TRACKING", [_, _, ..]) => {
-                Err(about::SYNTAX_ERROR.into())
-            }
+            (b"NO-EVICT" | b"REPLY", [_]) | (b"TRACKING", [_, _, ..]) => Err(SYNTAX_ERROR),
             (b"NO-EVICT" | b"REPLY", _) | (b"TRACKING", []) => {
                 Err(wrong_number_for("CLIENT", what))
             }
             (what, _) => {
                 let what = what.escape_ascii();
-                let why =
-                    format!("ERR unknown subcommand or wrong number of arguments for '{what}'");
-                Err(Failure(why.into()))
+                let why = Failure::new(
+                    FailureKind::UnknownSubcommand,
+                    format!("unknown subcommand or wrong number of arguments for '{what}'"),
+                );
+                Err(why)
             }
         }
     }
@@ -607,8 +605,9 @@ impl Session {
     /// Runs a transaction, and then its connection commands, putting each reply in position.
     async fn exec(&mut self) -> Output {
         let (mut outputs, own) = match self.transaction.exec(&self.port, &self.login.node).await {
-            Ok(executed) => executed,
-            Err(reply) => return reply,
+            Ok(Some(executed)) => executed,
+            Ok(None) => return Output::Nil,
+            Err(why) => return why.into(),
         };
         for (place, words) in own {
             let name = String::from_utf8_lossy(&words[0]).to_ascii_uppercase();
@@ -625,15 +624,13 @@ impl Session {
 
 /// Whether a write with this reply was or may have been applied.
 fn may_be_applied(answer: &Output) -> bool {
-    *answer != Output::Nil && !matches!(answer, Output::Failed(why) if !why.starts_with("UNKNOWN"))
+    *answer != Output::Nil && !is_refusal(answer)
 }
 
 /// Validates a client or library name, which must be printable.
 fn named(name: &Bytes) -> Result<Bytes, Failure> {
     if NAME_BYTES_MAX < name.len() || !name.iter().all(u8::is_ascii_graphic) {
-        return Err(
-            "ERR Client names cannot contain spaces, newlines or special characters.".into()
-        );
+        return Err("Client names cannot contain spaces, newlines or special characters.".into());
     }
     Ok(Bytes::copy_from_slice(name))
 }
@@ -641,8 +638,8 @@ fn named(name: &Bytes) -> Result<Bytes, Failure> {
 /// Checks the numbers of `WAIT` and `WAITAOF`, though they never wait.
 fn check_wait(counts: &[&Bytes], timeout: &[u8]) -> Result<(), Failure> {
     counts.iter().try_for_each(|count| integer(count).map(drop).ok_or(NOT_AN_INTEGER))?;
-    let timeout = integer(timeout).ok_or("ERR timeout is not an integer or out of range")?;
-    if timeout < 0 { Err("ERR timeout is negative".into()) } else { Ok(()) }
+    let timeout = integer(timeout).ok_or("timeout is not an integer or out of range")?;
+    if timeout < 0 { Err("timeout is negative".into()) } else { Ok(()) }
 }
 
 fn is_flush_mode(options: &[Bytes]) -> bool {

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
-use steadfast_state::commands::{Failure, Operation};
+use steadfast_state::commands::{Failure, FailureKind, Operation};
 use steadfast_state::entry::call::{Call, Output};
 
 use super::port::Port;
+use super::reply::is_refusal;
 
 /// A command in parts.
 #[derive(Debug)]
@@ -83,9 +84,9 @@ fn check_size(calls: Vec<Call>) -> Result<Vec<Call>, Failure> {
     let (bytes, bytes_max) = (calls.iter().map(Call::bytes).sum(), limits::TRANSACTION_BYTES_MAX);
     if bytes_max < bytes {
         let why = format!(
-            "ERR the command has {bytes} bytes for one slot, and may have {bytes_max}; nothing was changed, so send several"
+            "the command has {bytes} bytes for one slot, and may have {bytes_max}; nothing was changed, so send several"
         );
-        return Err(Failure(why.into()));
+        return Err(why.into());
     }
     Ok(calls)
 }
@@ -93,14 +94,13 @@ fn check_size(calls: Vec<Call>) -> Result<Vec<Call>, Failure> {
 impl Merge {
     /// Returns the command's reply.
     pub(super) fn of(&self, parts: Vec<Output>) -> Output {
-        let is_refused =
-            |it: &Output| matches!(it, Output::Failed(why) if !why.starts_with("UNKNOWN "));
-        let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_refused);
+        let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_refusal);
         match (self, concatenate(parts)) {
             // Any other error would say that nothing was applied.
-            (_, Output::Failed(why)) if may_be_written => {
-                Output::Failed(format!("UNKNOWN some of the keys may have been written: {why}"))
-            }
+            (_, Output::Failed(why)) if may_be_written => Output::Failed(Failure::new(
+                FailureKind::OutcomeUnknown,
+                format!("some of the keys may have been written: {why}"),
+            )),
             (Self::Values(positions), Output::List(values)) => {
                 let mut ordered = vec![Output::Nil; positions.len()];
                 positions.iter().zip(values).for_each(|(at, value)| ordered[*at] = value);
@@ -131,9 +131,10 @@ mod tests {
 
     #[test]
     fn what_may_be_written_in_part_is_not_called_refused() {
-        let refused = || Output::Failed("TRYAGAIN later".to_owned());
-        let unknown = || Output::Failed("UNKNOWN time is up".to_owned());
-        let is_unknown = |parts, merge: Merge| matches!(merge.of(parts), Output::Failed(why) if why.starts_with("UNKNOWN "));
+        let refused = || Output::Failed(Failure::new(FailureKind::TryAgain, "later"));
+        let unknown = || Output::Failed(Failure::new(FailureKind::OutcomeUnknown, "time is up"));
+        let is_unknown =
+            |parts, merge: Merge| merge.of(parts).failed_with(FailureKind::OutcomeUnknown);
         assert!(is_unknown(vec![Output::Done, refused()], Merge::Writes));
         assert!(is_unknown(vec![refused(), unknown()], Merge::Writes));
         assert!(!is_unknown(vec![refused(), refused()], Merge::Writes));

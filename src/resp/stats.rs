@@ -5,11 +5,11 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
+use steadfast_state::commands::args::SYNTAX_ERROR;
 use steadfast_state::commands::args::integer;
 use steadfast_state::commands::{Failure, OPERATIONS, Operation};
 use steadfast_state::entry::call::{Call, Output};
 
-use super::about::SYNTAX_ERROR;
 use super::clients::Client;
 use super::reply::{count, map, text};
 
@@ -197,7 +197,7 @@ impl Stats {
             (b"GET", []) => Ok(self.slowest(10)),
             (b"GET", [count]) => {
                 let count = integer(count).filter(|count| -1 <= *count);
-                let count = count.ok_or("ERR count should be greater than or equal to -1")?;
+                let count = count.ok_or("count should be greater than or equal to -1")?;
                 Ok(self.slowest(usize::try_from(count).unwrap_or(usize::MAX)))
             }
             (b"LEN", []) => Ok(count(self.slow.len())),
@@ -205,7 +205,7 @@ impl Stats {
                 self.slow.clear();
                 Ok(Output::Done)
             }
-            _ => Err(SYNTAX_ERROR.into()),
+            _ => Err(SYNTAX_ERROR),
         }
     }
 
@@ -242,10 +242,10 @@ impl Stats {
             (b"GRAPH", [name]) if is_it(name) && !self.spikes.is_empty() => Ok(text(&self.graph())),
             (b"GRAPH", [name]) => {
                 let name = name.escape_ascii();
-                Err(Failure(format!("ERR No samples available for event '{name}'").into()))
+                Err(format!("No samples available for event '{name}'").into())
             }
             (b"DOCTOR", []) => Ok(text(&self.diagnosis())),
-            _ => Err(SYNTAX_ERROR.into()),
+            _ => Err(SYNTAX_ERROR),
         }
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::pubsub::{Delivery, Interest, Message, Subscriber};
-use steadfast_state::commands::Failure;
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
@@ -120,7 +120,7 @@ impl Subscriptions {
                 self.port.node.subscriber(move || client.cut())
             });
             if let Err(why) = subscriber.check(interest, names.iter().map(|name| &name[..])) {
-                wire.answers.put(&Output::Failed(format!("ERR {why}")), protocol);
+                wire.answers.put(&Output::Failed(why.to_string().into()), protocol);
                 names.clear();
             }
         } else if names.is_empty() {
@@ -211,7 +211,7 @@ pub(super) async fn publish(
         Interest::Channel
     };
     let published = port.node.publish(to, channel, payload).await;
-    published.map(count).map_err(|error| Failure(format!("ERR {error}").into()))
+    published.map(count).map_err(|error| Failure::from(error.to_string()))
 }
 
 /// Answers `PUBSUB`, as if only the channels of the caller were there.
@@ -229,16 +229,25 @@ pub(super) async fn survey(node: &Node, what: &[u8], words: &[Bytes]) -> Result<
         (b"NUMSUB", _) => (Interest::Channel, true),
         (b"SHARDNUMSUB", _) => (Interest::ShardChannel, true),
         (b"NUMPAT", _) => {
-            return Err("ERR wrong number of arguments for 'pubsub|numpat' command".into());
+            return Err(Failure::new(
+                FailureKind::WrongArity,
+                "wrong number of arguments for 'pubsub|numpat' command",
+            ));
         }
         (b"CHANNELS" | b"SHARDCHANNELS", _) => {
             let what = what.escape_ascii();
-            let why = format!("ERR unknown subcommand or wrong number of arguments for '{what}'");
-            return Err(Failure(why.into()));
+            let why = Failure::new(
+                FailureKind::UnknownSubcommand,
+                format!("unknown subcommand or wrong number of arguments for '{what}'"),
+            );
+            return Err(why);
         }
         _ => {
             let what = what.escape_ascii();
-            return Err(Failure(format!("ERR unknown subcommand '{what}'").into()));
+            return Err(Failure::new(
+                FailureKind::UnknownSubcommand,
+                format!("unknown subcommand '{what}'"),
+            ));
         }
     };
     if !asks_counts {

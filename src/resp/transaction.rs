@@ -9,7 +9,7 @@ use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::{CROSSSLOT, Transacted, Watched};
 use steadfast_state::commands::args::Arity;
-use steadfast_state::commands::{Failure, Keys, Operation};
+use steadfast_state::commands::{Failure, FailureKind, Keys, Operation};
 use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
 
@@ -25,12 +25,18 @@ const WATCHED_MEMORY_BYTES: usize = 128;
 /// Room left for it in a log entry, besides its name.
 const WATCHED_ENTRY_BYTES: usize = 18;
 
-const TOO_LONG: &str = "ERR the transaction is too long";
-const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
-const WATCH_FAILED: &str =
-    "EXECABORT Transaction discarded because a WATCH before it failed; start again with WATCH";
-const NO_MEMORY: &str = "EXECABORT Transaction discarded because the node has no memory left for open transactions; \
-                         send it again, best in one pipeline";
+const TOO_LONG: &str = "the transaction is too long";
+const EARLIER_ERRORS: Failure =
+    Failure::fixed(FailureKind::Discarded, "Transaction discarded because of previous errors.");
+const WATCH_FAILED: Failure = Failure::fixed(
+    FailureKind::Discarded,
+    "Transaction discarded because a WATCH before it failed; start again with WATCH",
+);
+const NO_MEMORY: Failure = Failure::fixed(
+    FailureKind::Discarded,
+    "Transaction discarded because the node has no memory left for open transactions; \
+                         send it again, best in one pipeline",
+);
 
 /// A connection's watched keys, and its transaction if one is open.
 #[derive(Debug)]
@@ -63,7 +69,7 @@ struct Queue {
     entry_bytes: usize,
     memory_bytes: usize,
     /// The reply to `EXEC`, once the transaction is certain to fail. Nothing is kept from then on.
-    aborted: Option<&'static str>,
+    aborted: Option<Failure>,
 }
 
 /// Connection commands to run after the others, with the positions of their replies.
@@ -94,7 +100,7 @@ impl Transaction {
     /// Answers `MULTI`.
     pub(super) fn begin(&mut self) -> Result<Output, Failure> {
         if self.is_open() {
-            return Err("ERR MULTI calls can not be nested".into());
+            return Err("MULTI calls can not be nested".into());
         }
         self.queue = Some(Queue::default());
         Ok(Output::Done)
@@ -102,7 +108,7 @@ impl Transaction {
 
     /// Answers `DISCARD`.
     pub(super) fn discard(&mut self) -> Result<Output, Failure> {
-        self.queue.take().ok_or("ERR DISCARD without MULTI")?;
+        self.queue.take().ok_or("DISCARD without MULTI")?;
         self.unwatch();
         Ok(Output::Done)
     }
@@ -117,9 +123,9 @@ impl Transaction {
         self.abort_with(EARLIER_ERRORS);
     }
 
-    fn abort_with(&mut self, why: &'static str) {
+    fn abort_with(&mut self, why: Failure) {
         if let Some(queue) = &mut self.queue {
-            *queue = Queue { aborted: queue.aborted.or(Some(why)), ..Queue::default() };
+            *queue = Queue { aborted: queue.aborted.take().or(Some(why)), ..Queue::default() };
         }
     }
 
@@ -160,7 +166,7 @@ impl Transaction {
     pub(super) async fn watch(&mut self, port: &Port, keys: &[Bytes]) -> Output {
         if let Err(failed) = self.add_watched(port, keys).await {
             self.watch_failed(keys);
-            return failed;
+            return failed.into();
         }
         if self.failed_watches != FailedWatches::None
             && self.failed_watches == FailedWatches::One(hash(keys))
@@ -170,21 +176,19 @@ impl Transaction {
         Output::Done
     }
 
-    async fn add_watched(&mut self, port: &Port, keys: &[Bytes]) -> Result<(), Output> {
-        let fail = |why: &str| Output::Failed(why.to_owned());
+    async fn add_watched(&mut self, port: &Port, keys: &[Bytes]) -> Result<(), Failure> {
         for key in keys {
             // The first sight of a key counts.
             if self.watched.iter().any(|watched| watched.key.as_bytes() == key) {
                 continue;
             }
             if self.watched.len() == limits::TRANSACTION_ITEMS_MAX {
-                return Err(fail("ERR too many keys are watched"));
+                return Err("too many keys are watched".into());
             }
-            let key = Key::try_from(Bytes::copy_from_slice(key));
-            let key = key.map_err(|error| fail(&format!("ERR {error}")))?;
+            let key = Key::try_from(Bytes::copy_from_slice(key))?;
             let (key_bytes, slot) = (key.as_bytes().len(), Slot::of(&key));
             if !self.parked.try_resize(self.memory_bytes() + key_bytes + WATCHED_MEMORY_BYTES) {
-                return Err(fail(
+                return Err(Failure::custom(
                     "OOM the node has no memory left for watched keys; watch fewer, or try again later",
                 ));
             }
@@ -213,7 +217,7 @@ impl Transaction {
             && words.get(1).is_some_and(|it| limits::CHANNEL_BYTES_MAX < it.len())
         {
             // It would fail only after the other commands have run.
-            return Err("ERR the channel's name is too long".into());
+            return Err("the channel's name is too long".into());
         }
         if let Some(own) = ConnectionCommand::named(&words[0])
             && !is_for_later(words)
@@ -221,8 +225,8 @@ impl Transaction {
         {
             let name = own.name.to_ascii_lowercase();
             let why =
-                format!("ERR '{name}' cannot be part of a transaction here; send it without MULTI");
-            return Err(Failure(why.into()));
+                format!("'{name}' cannot be part of a transaction here; send it without MULTI");
+            return Err(why.into());
         }
         // Slices would pin whole read buffers.
         let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
@@ -234,7 +238,7 @@ impl Transaction {
             None => about::unanswered(port, words),
         })?;
         let calls_bytes_max = self.calls_bytes_max();
-        let queue = self.queue.as_mut().ok_or("ERR there is no transaction")?;
+        let queue = self.queue.as_mut().ok_or("there is no transaction")?;
         if queue.aborted.is_some() {
             return Ok(());
         }
@@ -256,43 +260,47 @@ impl Transaction {
         Ok(())
     }
 
-    /// Runs the queued calls. Returns their outputs and the commands left to the connection, or else the reply to `EXEC`.
+    /// Runs the queued calls. Returns their outputs and the commands left to the connection; `None` if a watched key
+    /// has changed.
     pub(super) async fn exec(
         &mut self,
         port: &Port,
         node: &Node,
-    ) -> Result<(Vec<Output>, OwnCommands), Output> {
-        let fail = |why: &str| Output::Failed(why.to_owned());
+    ) -> Result<Option<(Vec<Output>, OwnCommands)>, Failure> {
         let Queue { mut calls, functions, own, aborted, .. } =
-            self.queue.take().ok_or_else(|| fail("ERR EXEC without MULTI"))?;
+            self.queue.take().ok_or("EXEC without MULTI")?;
         let is_unguarded = self.failed_watches != FailedWatches::None;
         let calls_bytes_max = self.calls_bytes_max();
         let watched = std::mem::take(&mut self.watched);
         self.unwatch();
         if let Some(why) = aborted.or(is_unguarded.then_some(WATCH_FAILED)) {
-            return Err(fail(why));
+            return Err(why);
         }
         if calls.is_empty() && watched.is_empty() {
-            return Ok((Vec::new(), own));
+            return Ok(Some((Vec::new(), own)));
         }
         if !functions.is_empty() {
             port.sync_libraries().await?;
             reload_functions(node, &mut calls, functions, calls_bytes_max).map_err(|why| {
-                fail(&format!("EXECABORT Transaction discarded because of: {why}"))
+                Failure::new(
+                    FailureKind::Discarded,
+                    format!("Transaction discarded because of: {why}"),
+                )
             })?;
         }
         let keys = watched.iter().map(|watched| watched.key.as_bytes());
         let slots = keys.chain(calls.iter().flat_map(Call::keys)).map(Slot::of_bytes);
         let slots: BTreeSet<Slot> = slots.collect();
         if 1 < slots.len() && !port.node.keeps_keys_together() {
-            let what_to_do = "give them a common {tag}, or send them without MULTI";
-            return Err(fail(&format!("{CROSSSLOT}: {what_to_do}")));
+            return Err(
+                CROSSSLOT.followed_by(": give them a common {tag}, or send them without MULTI")
+            );
         }
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         match node.transact(watched, calls, deadline).await {
-            Ok(Transacted::Ran(outputs)) => Ok((outputs, own)),
-            Ok(Transacted::WatchedKeyChanged) => Err(Output::Nil),
-            Ok(Transacted::Aborted(why)) => Err(why.into()),
+            Ok(Transacted::Ran(outputs)) => Ok(Some((outputs, own))),
+            Ok(Transacted::WatchedKeyChanged) => Ok(None),
+            Ok(Transacted::Aborted(why)) => Err(why),
             Err(error) => Err(port.failure(&error, slots.first().copied(), true)),
         }
     }
@@ -347,26 +355,11 @@ fn is_for_later(words: &[Bytes]) -> bool {
 
 /// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
 /// here, as for a limit, must abort the transaction instead: its client counts on all of it.
-fn fails_at_exec(words: &[Bytes], Failure(why): &Failure) -> bool {
-    const ALSO_IN_REDIS: [&str; 14] = [
-        "ERR syntax error",
-        "ERR value is not",
-        "ERR value is out of range",
-        "ERR invalid expire time",
-        "ERR wrong number of arguments",
-        "ERR timeout is",
-        "ERR min or max",
-        "ERR Number of keys",
-        "ERR Bad number of keys",
-        "ERR Unsupported option",
-        "ERR Invalid stream ID",
-        "ERR Invalid IDLETIME",
-        "ERR Invalid FREQ",
-        "ERR source and destination",
-    ];
+fn fails_at_exec(words: &[Bytes], why: &Failure) -> bool {
+    use FailureKind::{InvalidArgument, Syntax, WrongArity};
     let has_arity = |(_, operation): (u16, &Operation)| {
         operation.keys != Keys::NONE && Arity::of(operation.words).allows(words.len() - 1)
     };
     Operation::named(&words[0]).is_some_and(has_arity)
-        && ALSO_IN_REDIS.iter().any(|start| why.starts_with(start))
+        && matches!(why.kind(), Syntax | WrongArity | InvalidArgument)
 }

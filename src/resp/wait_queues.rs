@@ -34,8 +34,8 @@ use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{Consistency, RequestError};
 use steadfast_raft::service::call::Waiting;
 use steadfast_raft::sys::runtime::{Task, spawn};
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::wait::{Awaited, Wait};
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::yield_now;
@@ -227,7 +227,7 @@ impl Place {
     fn reserve(port: &Arc<Port>, keys: usize) -> Result<Self, Failure> {
         let mut all = port.lines.all();
         if PLACES_PER_CONNECTION * (port.clients_max as usize) < all.places + keys {
-            return Err("ERR clients of this node wait for too many keys already".into());
+            return Err("clients of this node wait for too many keys already".into());
         }
         all.last += 1;
         all.clients += 1;
@@ -358,7 +358,7 @@ async fn items(port: &Port, awaited: &Awaited) -> Option<usize> {
         Ok(answer) => match answer.outputs.as_deref() {
             Some([Output::Integer(count)]) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.
-            Some([Output::Failed(why)]) if why.starts_with("NOGROUP") => Some(usize::MAX),
+            Some([Output::Failed(why)]) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
             // The key holds another type: nothing to pop.
             Some([Output::Failed(_) | Output::Nil]) | None => Some(0),
             // A read consumes nothing, so wake all.

@@ -38,7 +38,7 @@ use sha1::{Digest, Sha1};
 use steadfast_codec::limits;
 use steadfast_state::commands::context::SeededRng;
 use steadfast_state::commands::script::{NO_SCRIPT, SLOW, Script, Stage};
-use steadfast_state::commands::{Failure, limit};
+use steadfast_state::commands::{Failure, FailureKind, limit};
 use steadfast_state::entry::call::Output;
 
 mod bits;
@@ -72,7 +72,7 @@ thread_local! {
 /// Runs a script on this stage, and returns the stage with the result.
 pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, Stage) {
     if script.is_hash {
-        return (Err(NO_SCRIPT.into()), stage);
+        return (Err(NO_SCRIPT), stage);
     }
     if let Some(call) = script.operation {
         return (stage.lead(call), stage);
@@ -87,11 +87,11 @@ pub fn run(script: &Script<'_>, mut stage: Stage) -> (Result<Output, Failure>, S
     })
 }
 
-/// Returns the error of a script that used up its full time.
-pub fn timed_out() -> Failure {
+fn timed_out() -> Failure {
     let time_ms = limits::SCRIPT_TIME_MAX.as_millis();
-    let why = format!("{} {time_ms} ms and was ended; nothing was changed", limit::SCRIPT_TIME);
-    Failure(why.into())
+    let why =
+        format!("the script ran for more than {time_ms} ms and was ended; nothing was changed");
+    Failure::new(FailureKind::ScriptTimeout, why)
 }
 
 /// Returns the SHA-1 that identifies a script.
@@ -103,7 +103,7 @@ pub fn sha1(text: &[u8]) -> String {
 pub fn check(text: &[u8]) -> Result<(), Failure> {
     let read = Lua::new_with(StdLib::NONE, LuaOptions::default())
         .and_then(|lua| lua.set_memory_limit(limits::SCRIPT_MEMORY_BYTES_MAX).map(|_| lua))
-        .map_err(|error| Failure(format!("ERR {error}").into()))?;
+        .map_err(|error| Failure::from(error.to_string()))?;
     ready(&read, text).map(drop)
 }
 
@@ -114,7 +114,9 @@ struct Running {
     budget: Cell<Budget>,
     is_over: Cell<bool>,
     /// The error of the first other limit that it exceeded.
-    exceeded: RefCell<Option<String>>,
+    exceeded: RefCell<Option<Failure>>,
+    /// The source and line of the error that ended it.
+    failed_at: RefCell<Option<(String, usize)>>,
     /// Whether replies use RESP3 types.
     is_resp3: Cell<bool>,
     rng: Cell<SeededRng>,
@@ -134,20 +136,25 @@ impl Running {
     }
 
     /// Notes that the script must fail with this error.
-    fn exceed(&self, why: &str) {
-        self.exceeded.borrow_mut().get_or_insert_with(|| why.to_owned());
+    fn exceed(&self, why: Failure) {
+        self.exceeded.borrow_mut().get_or_insert(why);
     }
 
-    /// Whether the script must not catch the error `why`.
-    fn is_fatal(&self, why: &Value) -> bool {
+    /// Notes that it ran out of memory, if Lua's error says so. Lua 5.1 has only the message for that.
+    fn note_memory_error(&self, why: &Value) {
         let is_memory = match why {
             Value::String(text) => *text == NO_MEMORY,
             Value::Error(error) => text_of(error) == NO_MEMORY,
             _ => false,
         };
         if is_memory {
-            self.exceed(limit::SCRIPT_MEMORY);
+            self.exceed(Failure::limit(NO_MEMORY));
         }
+    }
+
+    /// Whether the script must not catch the error `why`.
+    fn is_fatal(&self, why: &Value) -> bool {
+        self.note_memory_error(why);
         self.is_over.get() || self.exceeded.borrow().is_some()
     }
 
@@ -219,11 +226,6 @@ struct Ready {
     only_reads: bool,
 }
 
-/// An error of `redis.call`: scripts catch it unchanged, without a location prefix.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Refused(String);
-
 impl Interpreter {
     fn new() -> mlua::Result<Self> {
         let lua =
@@ -233,6 +235,7 @@ impl Interpreter {
             budget: Cell::new(Budget::new(Duration::ZERO)),
             is_over: Cell::new(false),
             exceeded: RefCell::default(),
+            failed_at: RefCell::default(),
             is_resp3: Cell::new(false),
             rng: Cell::new(SeededRng::new(0)),
         });
@@ -269,12 +272,15 @@ impl Interpreter {
             stage.only_read();
         }
         self.running.begin(stage);
-        let result = match (self.enter(script), self.running.exceeded.take()) {
-            // As it was raised, the error also says where.
-            (Err(raised), Some(why)) if raised.0.starts_with(&why) => Err(raised),
-            (_, Some(why)) => Err(Failure(why.into())),
-            (result, None) => result,
-        };
+        let result = self.enter(script);
+        let result = self.running.exceeded.take().map_or(result, Err);
+        let place = self.running.failed_at.take().filter(|_| !self.running.is_over.get());
+        let result = result.map_err(|why| match place {
+            Some((source, line)) => {
+                why.followed_by(&format!(" script: {}, on {source}:{line}.", sha1(script.text)))
+            }
+            None => why,
+        });
         (result, self.running.stage.take())
     }
 
@@ -296,26 +302,19 @@ impl Interpreter {
         });
         match ran {
             _ if self.running.is_over.get() => {
-                Err(if self.running.stage.borrow().is_brief() { SLOW.into() } else { timed_out() })
+                Err(if self.running.stage.borrow().is_brief() { SLOW } else { timed_out() })
             }
-            Ok((_, Some(answer), _)) => answer.map_err(|why| Failure(why.into())),
+            Ok((_, Some(answer), _)) => answer,
             Ok((_, None, why)) => {
-                let why = why.as_string().map(mlua::LuaString::to_string_lossy).unwrap_or_default();
-                // Lua calls no error handler for this one.
-                let why = if why == NO_MEMORY { format!("ERR {why}") } else { why };
-                let hash = sha1(script.text);
-                Err(Failure(why.replacen("{script}", &hash, 1).into()))
+                // Lua calls no error handler for that one.
+                self.running.note_memory_error(&why);
+                let why = why.as_string().map(mlua::LuaString::to_string_lossy);
+                Err(Failure::parse(&why.unwrap_or_default()))
             }
             Err(error) => {
-                let why = text_of(&error);
-                if why == NO_MEMORY {
-                    return Err(limit::SCRIPT_MEMORY.into());
-                }
-                let why = format!(
-                    "ERR Error running script {}: {why}; nothing was changed",
-                    sha1(script.text)
-                );
-                Err(Failure(why.into()))
+                let (hash, why) = (sha1(script.text), text_of(&error));
+                self.running.note_memory_error(&Value::Error(error.into()));
+                Err(format!("Error running script {hash}: {why}; nothing was changed").into())
             }
         }
     }
@@ -350,7 +349,7 @@ fn ready(lua: &Lua, text: &[u8]) -> Result<(Function, bool), Failure> {
     let (text, only_reads) = shebang(text)?;
     let chunk = lua.load(text).set_name(NAME).set_mode(ChunkMode::Text).into_function();
     let chunk = chunk.map_err(|error| {
-        Failure(format!("ERR Error compiling script (new function): {}", text_of(&error)).into())
+        Failure::from(format!("Error compiling script (new function): {}", text_of(&error)))
     })?;
     Ok((chunk, only_reads))
 }
@@ -360,25 +359,25 @@ fn shebang(text: &[u8]) -> Result<(&[u8], bool), Failure> {
     if !text.starts_with(b"#!") {
         return Ok((text, false));
     }
-    let end = text.iter().position(|byte| *byte == b'\n').ok_or("ERR Invalid script shebang")?;
+    let end = text.iter().position(|byte| *byte == b'\n').ok_or("Invalid script shebang")?;
     let line = String::from_utf8_lossy(&text[..end]);
     let mut words = line.split_whitespace();
     let engine = words.next().unwrap_or_default();
     if engine != "#!lua" {
-        return Err(Failure(format!("ERR Unexpected engine in script shebang: {engine}").into()));
+        return Err(format!("Unexpected engine in script shebang: {engine}").into());
     }
     let mut only_reads = false;
     for word in words {
         let Some(flags) = word.strip_prefix("flags=") else {
-            return Err(Failure(format!("ERR Unknown lua shebang option: {word}").into()));
+            return Err(format!("Unknown lua shebang option: {word}").into());
         };
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
             match flag {
                 "no-writes" => only_reads = true,
                 "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
                 _ => {
-                    let why = format!("ERR Unexpected flag in script shebang: {flag}");
-                    return Err(Failure(why.into()));
+                    let why = format!("Unexpected flag in script shebang: {flag}");
+                    return Err(why.into());
                 }
             }
         }
@@ -391,7 +390,8 @@ fn native(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     let native = lua.create_table()?;
     native.set("redis", redis(lua, running)?)?;
     native.set("text", lua.create_function(|lua, why: Value| caught(lua, why))?)?;
-    native.set("failed", lua.create_function(|lua, why: Value| failed(lua, &why))?)?;
+    let watch = Rc::clone(running);
+    native.set("failed", lua.create_function(move |lua, why| failed(lua, &watch, &why))?)?;
     let watch = Rc::clone(running);
     native.set("is_fatal", lua.create_function(move |_, why: Value| Ok(watch.is_fatal(&why)))?)?;
     let load = |lua: &Lua, (text, name): (mlua::LuaString, mlua::LuaString)| {
@@ -421,9 +421,10 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
         let call = move |lua: &Lua, words: MultiValue| {
             running.check_limits(0)?;
             let output = command(&running, &words);
-            let is_fatal = limit::exceeded(&output).map(|why| running.exceed(why)).is_some();
+            let is_fatal =
+                limit::exceeded(&output).map(|why| running.exceed(why.clone())).is_some();
             match output {
-                Output::Failed(why) if raises || is_fatal => Err(Error::external(Refused(why))),
+                Output::Failed(why) if raises || is_fatal => Err(Error::external(why)),
                 output => value::to_lua(lua, &output, running.is_resp3.get()),
             }
         };
@@ -434,7 +435,7 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
         watch.check_limits(0)?;
         match words.iter().collect::<Vec<_>>()[..] {
             [word] => Ok(sha1(&value::bytes(word).unwrap_or_default())),
-            _ => Err(Error::external(Refused("ERR wrong number of arguments".to_owned()))),
+            _ => Err(Error::external(Failure::from("wrong number of arguments"))),
         }
     };
     redis.set("sha1hex", lua.create_function(sha1hex)?)?;
@@ -451,7 +452,7 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
             running.is_resp3.set(version == 3.0);
             Ok(())
         }
-        _ => Err(Error::external(Refused("ERR RESP version must be 2 or 3.".to_owned()))),
+        _ => Err(Error::external(Failure::from("RESP version must be 2 or 3."))),
     };
     redis.set("setresp", lua.create_function(setresp)?)?;
     redis.set("REDIS_VERSION", "7.0.15")?;
@@ -461,13 +462,13 @@ fn redis(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
 
 /// Executes a script's command.
 fn command(running: &Running, words: &MultiValue) -> Output {
-    let failed = |why: &str| Output::Failed(why.to_owned());
+    let failed = |why| Output::Failed(Failure::from(why));
     let Some(words) = words.iter().map(value::word).collect::<Option<Vec<_>>>() else {
-        return failed("ERR Lua redis lib command arguments must be strings or integers");
+        return failed("Lua redis lib command arguments must be strings or integers");
     };
     let mut words = words;
     if words.is_empty() {
-        return failed("ERR Please specify at least one argument for this redis lib call");
+        return failed("Please specify at least one argument for this redis lib call");
     }
     let name = words.remove(0);
     running.stage.borrow_mut().call(&name, words)
@@ -475,7 +476,7 @@ fn command(running: &Running, words: &MultiValue) -> Output {
 
 /// Writes a line into the node's log.
 fn log(words: &MultiValue) -> mlua::Result<()> {
-    let refuse = |why: &str| Err(Error::external(Refused(format!("ERR {why}"))));
+    let refuse = |why| Err(Error::external(Failure::from(why)));
     let mut words = words.iter();
     let (Some(level), 1..) = (words.next(), words.len()) else {
         return refuse("redis.log() requires two arguments or more.");
@@ -564,25 +565,25 @@ fn without_our_place(text: &[u8]) -> &[u8] {
     place[digits..].strip_prefix(b": ").unwrap_or(text)
 }
 
-/// Returns the error reply for a failed script. `{script}` stands for its hash.
-fn failed(lua: &Lua, why: &Value) -> mlua::Result<mlua::LuaString> {
+/// Handles the error that ends a script: notes where it was raised, and returns its text.
+fn failed(lua: &Lua, running: &Running, why: &Value) -> mlua::Result<mlua::LuaString> {
+    running.note_memory_error(why);
     let err = |table: &Table| table.raw_get::<Option<mlua::LuaString>>("err").ok().flatten();
-    let text = match why {
+    let failure = match why {
         Value::Table(table) => err(table)
-            .map_or_else(|| "ERR execution failure".to_owned(), |text| text.to_string_lossy()),
-        Value::Error(error) if refused(error) => text_of(error),
-        Value::Error(error) => format!("ERR {}", text_of(error)),
-        Value::String(text) => format!("ERR {}", text.to_string_lossy()),
-        other => format!("ERR {}", other.to_string()?),
+            .map_or_else(|| "execution failure".into(), |it| Failure::parse(&it.to_string_lossy())),
+        Value::Error(error) => failure_of(error),
+        Value::String(text) => text.to_string_lossy().into(),
+        other => other.to_string()?.into(),
     };
-    let place =
-        place(lua).map(|(source, line)| format!(" script: {{script}}, on {source}:{line}."));
-    lua.create_string(text + &place.unwrap_or_default())
+    let text = lua.create_string(failure.to_string())?;
+    running.failed_at.replace(place(lua));
+    Ok(text)
 }
 
-fn refused(error: &Error) -> bool {
+fn failure_of(error: &Error) -> Failure {
     match error {
-        Error::CallbackError { cause, .. } => refused(cause),
-        error => error.downcast_ref::<Refused>().is_some(),
+        Error::CallbackError { cause, .. } => failure_of(cause),
+        error => error.downcast_ref::<Failure>().cloned().unwrap_or_else(|| text_of(error).into()),
     }
 }

@@ -31,12 +31,12 @@ pub fn load(code: &Bytes) -> Result<(String, Library), Failure> {
     let first_line = String::from_utf8_lossy(first_line);
     let name = match first_line.split_whitespace().collect::<Vec<_>>()[..] {
         [engine, ref rest @ ..] if engine.eq_ignore_ascii_case("#!lua") => match rest {
-            [] => Err("ERR Library name was not given"),
-            [name] => name.strip_prefix("name=").ok_or("ERR Invalid metadata value given"),
-            _ => Err("ERR Invalid metadata value given"),
+            [] => Err("Library name was not given"),
+            [name] => name.strip_prefix("name=").ok_or("Invalid metadata value given"),
+            _ => Err("Invalid metadata value given"),
         },
-        [engine, ..] if engine.starts_with("#!") => Err("ERR Engine not found"),
-        _ => Err("ERR Missing library metadata"),
+        [engine, ..] if engine.starts_with("#!") => Err("Engine not found"),
+        _ => Err("Missing library metadata"),
     }?;
     check_name("Library", name)?;
     super::check(body)?;
@@ -45,12 +45,12 @@ pub fn load(code: &Bytes) -> Result<(String, Library), Failure> {
         Script { text, is_hash: false, only_reads: true, keys: &[], args: &[], operation: None };
     let no_rights = Batch { script_rights: Some(Rights::default()), ..Batch::default() };
     let (listed, _) = super::run(&script, Stage::new(Keyspace::default(), &no_rights));
-    let Output::List(listed) = listed? else { return Err("ERR No functions registered".into()) };
+    let Output::List(listed) = listed? else { return Err("No functions registered".into()) };
     if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
         return Err(if listed.is_empty() {
-            "ERR No functions registered"
+            "No functions registered"
         } else {
-            "ERR Too many functions registered"
+            "Too many functions registered"
         }
         .into());
     }
@@ -59,10 +59,9 @@ pub fn load(code: &Bytes) -> Result<(String, Library), Failure> {
         functions[..at].iter().any(|it| it.name.eq_ignore_ascii_case(&functions[at].name))
     };
     if (0..functions.len()).any(is_repeated) {
-        return Err("ERR Function already exists in the library".into());
+        return Err("Function already exists in the library".into());
     }
-    let code =
-        Value::try_from(Bytes::copy_from_slice(code)).or(Err("ERR the library is too long"))?;
+    let code = Value::try_from(Bytes::copy_from_slice(code)).or(Err("the library is too long"))?;
     Ok((name.to_owned(), Library { code, functions }))
 }
 
@@ -97,11 +96,11 @@ fn function(listed: &Output) -> Result<Function, Failure> {
         _ => None,
     };
     let Some([name, description, flags @ ..]) = texts.as_deref() else {
-        return Err("ERR name, description and flags of a function are texts of up to 1 KiB".into());
+        return Err("name, description and flags of a function are texts of up to 1 KiB".into());
     };
     check_name("Function", name)?;
     if FLAGS.len() < flags.len() || !flags.iter().all(|flag| FLAGS.contains(&flag.as_str())) {
-        return Err("ERR unknown flag given".into());
+        return Err("unknown flag given".into());
     }
     Ok(Function { name: name.clone(), description: description.clone(), flags: flags.to_vec() })
 }
@@ -112,7 +111,6 @@ fn check_name(of: &str, name: &str) -> Result<(), Failure> {
     if is_plain && (1..=limits::TEXT_BYTES_MAX).contains(&name.len()) {
         return Ok(());
     }
-    Err(Failure(format!(
-        "ERR {of} names can only contain letters, numbers, or underscores(_) and must be at least one character long"
-    ).into()))
+    Err(format!("{of} names can only contain letters, numbers, or underscores(_) and must be at least one character long"
+    ).into())
 }

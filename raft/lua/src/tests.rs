@@ -50,11 +50,11 @@ fn answer(text: &str) -> Output {
 
 #[track_caller]
 fn check(text: &str, expected: &str) {
+    let without_place = |why: &str| why.split(" script: ").next().unwrap_or_default().to_owned();
     let shown = match answer(text) {
         Output::Bytes(bytes) => bytes.escape_ascii().to_string(),
-        Output::Failed(why) | Output::Error(why) => {
-            why.split(" script: ").next().unwrap_or_default().to_owned()
-        }
+        Output::Failed(why) => without_place(&why.to_string()),
+        Output::Error(why) => without_place(&why),
         other => format!("{other:?}"),
     };
     assert_eq!(shown, expected, "{text}");
@@ -103,9 +103,18 @@ fn answers_become_values() {
 }
 
 #[test]
+fn only_real_limits_are_limits() {
+    let is_limit = |text| limit::exceeded(&answer(text)).is_some();
+    assert!(is_limit("redis.pcall('get', '')"));
+    assert!(is_limit("return #string.rep('x', 1e9)"));
+    assert!(!is_limit("error(redis.error_reply('ERR the key is locked'))"));
+    assert!(!is_limit("error(redis.error_reply('BUSY with something'))"));
+}
+
+#[test]
 fn errors_say_where() {
     let why = |text| match answer(text) {
-        Output::Failed(why) => why,
+        Output::Failed(why) => why.to_string(),
         other => panic!("{other:?}"),
     };
     let of =
@@ -210,7 +219,10 @@ fn endless_scripts_end() {
     );
     check("local f = coroutine.wrap(function() while true do end end) f()", over);
     let why = answer("local s = 'x' while true do s = s .. s end");
-    assert!(matches!(&why, Output::Failed(why) if why.contains("not enough memory")), "{why:?}");
+    assert!(
+        why.failure().is_some_and(|why| why.message().contains("not enough memory")),
+        "{why:?}"
+    );
     // A pattern on which Lua's own matcher would practically never finish.
     check("return ('a'):rep(99):find(('a-'):rep(30) .. 'b')", over);
     check("return ('x'):rep(1e6):match(('x?'):rep(1e6))", "ERR user_script:1: pattern too complex");
@@ -223,7 +235,10 @@ fn scripts_take_only_so_much_memory() {
         let answer = answer(text);
         // A slow machine times out first.
         let is_expected = |it: &str| it.contains(why) || it.contains("ran for more than");
-        assert!(matches!(&answer, Output::Failed(it) if is_expected(it)), "{text}: {answer:?}");
+        assert!(
+            matches!(&answer, Output::Failed(it) if is_expected(&it.to_string())),
+            "{text}: {answer:?}"
+        );
     };
     let memory = "ERR not enough memory";
     is_refused("return ('x'):rep(2e9)", memory);
@@ -439,9 +454,9 @@ fn a_brief_run_of_a_slow_script_undoes_its_whole_batch() {
         Command::Run(batch)
     };
     let mut state = state();
-    assert_eq!(apply(&mut state, batch(ScriptTime::Brief)), Output::Failed(SLOW.into()));
+    assert_eq!(apply(&mut state, batch(ScriptTime::Brief)), Output::Failed(SLOW));
     assert_eq!(state.keys(), 0);
-    let tried = ScriptTime::Tried(vec![(1, timed_out().0.into_owned())]);
+    let tried = ScriptTime::Tried(vec![(1, timed_out())]);
     assert_eq!(apply(&mut state, batch(tried)), Output::Integer(1));
     assert_eq!(state.keys(), 1);
 }

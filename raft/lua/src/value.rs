@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 use steadfast_codec::limits;
-use steadfast_state::commands::limit;
+use steadfast_state::commands::Failure;
 use steadfast_state::commands::number::shown;
 use steadfast_state::entry::call::{DEPTH_MAX, Output};
 
@@ -35,7 +35,8 @@ pub(super) fn to_lua(lua: &Lua, output: &Output, is_resp3: bool) -> mlua::Result
         Output::Nil => Ok(Value::Boolean(false)),
         Output::Done => field("ok", text("OK")?),
         Output::Status(status) => field("ok", text(status)?),
-        Output::Failed(why) | Output::Error(why) => field("err", text(why)?),
+        Output::Failed(why) => field("err", text(&why.to_string())?),
+        Output::Error(why) => field("err", text(why)?),
         // As in Redis, a number of Lua: above 2^53 it is not exact.
         Output::Integer(number) => Ok(Value::Number(*number as f64)),
         Output::Bytes(bytes) => Ok(Value::String(lua.create_string(bytes)?)),
@@ -63,7 +64,7 @@ pub(super) fn to_lua(lua: &Lua, output: &Output, is_resp3: bool) -> mlua::Result
 }
 
 /// Converts a script's return value to a reply.
-pub(super) fn to_output(value: &Value, running: &Running) -> Result<Output, String> {
+pub(super) fn to_output(value: &Value, running: &Running) -> Result<Output, Failure> {
     Answer { running, bytes_left: limits::ANSWER_BYTES_MAX }.of(value, DEPTH_MAX)
 }
 
@@ -74,7 +75,7 @@ struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    fn of(&mut self, value: &Value, depth: u8) -> Result<Output, String> {
+    fn of(&mut self, value: &Value, depth: u8) -> Result<Output, Failure> {
         if let Value::Table(table) = value {
             return self.of_table(table, depth);
         }
@@ -93,15 +94,16 @@ impl Answer<'_> {
         Ok(output)
     }
 
-    fn take(&mut self, bytes: usize) -> Result<(), String> {
+    fn take(&mut self, bytes: usize) -> Result<(), Failure> {
         let left = self.bytes_left.checked_sub(bytes);
-        self.bytes_left = left.ok_or_else(|| format!("{}is too large", limit::SCRIPT_REPLY))?;
+        self.bytes_left =
+            left.ok_or_else(|| Failure::limit("the answer of the script is too large"))?;
         Ok(())
     }
 
-    fn of_table(&mut self, table: &Table, depth: u8) -> Result<Output, String> {
-        let failed = |error: mlua::Error| format!("ERR {error}");
-        let too_deep = || format!("{}has too many tables in tables", limit::SCRIPT_REPLY);
+    fn of_table(&mut self, table: &Table, depth: u8) -> Result<Output, Failure> {
+        let failed = |error: mlua::Error| Failure::from(error.to_string());
+        let too_deep = || Failure::limit("the answer of the script has too many tables in tables");
         let depth = depth.checked_sub(1).ok_or_else(too_deep)?;
         self.running.check_limits(0).map_err(failed)?;
         self.take(Output::List(Vec::new()).bytes())?;

@@ -8,7 +8,7 @@ use openraft::errors::ForwardReason;
 use rand::RngExt as _;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Epoch, Key, LogTime, Revision, Slot, TtlMs};
-use steadfast_state::commands;
+use steadfast_state::commands::FailureKind;
 use steadfast_state::commands::context::CallContext;
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::transaction::{Check, Test};
@@ -295,7 +295,7 @@ impl Shard {
             run(state, calls, stamp(state), context.quick())
         };
         let Ok(Ok(Lookup { found: Found::Outputs(outputs), .. })) = &looked else { return looked };
-        if outputs.first().is_some_and(commands::ran_out_of_visits) {
+        if outputs.first().is_some_and(|it| it.failed_with(FailureKind::TooManyVisits)) {
             return Box::pin(self.run_long(calls[0].clone(), stamp, context, deadline)).await;
         }
         looked

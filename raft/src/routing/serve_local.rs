@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use steadfast_codec::types::{LogTime, NodeId, ReplicaId, TtlMs};
 use steadfast_codec::{MILLIS64, Optional, layout};
+use steadfast_state::commands::FailureKind;
 use steadfast_state::entry::call::{Batch, Output, ScriptTime};
 use steadfast_state::entry::increment::Counted;
 use steadfast_state::entry::{Command, CommandResult, codec};
-use steadfast_state::machine::effects::is_slow;
 use tokio::time::Instant;
 
 use super::Router;
@@ -153,7 +153,7 @@ impl Router {
         let brief = Batch { script_time: ScriptTime::Brief, ..batch.clone() };
         let answer = self.write(shard, Command::Run(brief.into()), deadline).await?;
         let Some(outputs) = written_outputs(&answer) else { return Ok(answer) };
-        if !outputs.first().is_some_and(is_slow) {
+        if !outputs.first().is_some_and(|it| it.failed_with(FailureKind::Slow)) {
             shard.count_logged_reads(&batch.calls, outputs);
             return Ok(answer);
         }

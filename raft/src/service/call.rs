@@ -11,7 +11,7 @@ use steadfast_codec::types::{Key, Release, Revision, ShardId, Slot};
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::sort;
-use steadfast_state::commands::{self, Failure, limit};
+use steadfast_state::commands::{self, Failure, FailureKind, limit};
 use steadfast_state::entry::Command;
 use steadfast_state::entry::access::Rights;
 use steadfast_state::entry::call::{Batch, Call, Output, Published};
@@ -29,7 +29,8 @@ use crate::service::pubsub::Interest;
 use crate::sys::runtime;
 
 /// Redis's error for keys in different slots.
-pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub const CROSSSLOT: Failure =
+    Failure::fixed(FailureKind::CrossSlot, "Keys in request don't hash to the same slot");
 
 /// A key as [`Node::watch`] saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +88,7 @@ impl Node {
     pub fn parse(&self, name: &[u8], words: Vec<Bytes>) -> Result<Call, Failure> {
         let unknown = || {
             let name = name.escape_ascii();
-            Failure(format!("ERR unknown command '{name}'").into())
+            Failure::from(format!("unknown command '{name}'"))
         };
         let (operation, _) = commands::Operation::named(name).ok_or_else(unknown)?;
         self.call(operation, words)
@@ -101,11 +102,11 @@ impl Node {
         let call = self.with_function(spec, self.inner.scripts.complete(call))?;
         let (bytes, bytes_max) = (call.bytes(), limits::TRANSACTION_BYTES_MAX);
         if bytes_max < bytes {
-            let why = format!("{}{bytes} bytes; one has at most {bytes_max}", limit::COMMAND);
-            return Err(Failure(why.into()));
+            let why = format!("the command has {bytes} bytes; one has at most {bytes_max}");
+            return Err(Failure::limit(why));
         }
         let Some(first) = call.slot() else {
-            return Err(Failure(format!("ERR '{}' names no key", spec.name).into()));
+            return Err(format!("'{}' names no key", spec.name).into());
         };
         let is_apart = call.keys().skip(1).any(|key| Slot::of_bytes(key) != first);
         if (is_apart || spec.keys.sorts) && !self.keeps_keys_together() {
@@ -113,7 +114,7 @@ impl Node {
                 sort::check_patterns(&call.words, first)?;
             }
             if is_apart {
-                return Err(CROSSSLOT.into());
+                return Err(CROSSSLOT);
             }
         }
         Ok(sort::reading(call))
@@ -169,7 +170,7 @@ impl Node {
     /// Publishes the messages of scripts, and returns the answers without them.
     async fn published(&self, mut answer: OutputsAnswer) -> OutputsAnswer {
         for output in answer.outputs.iter_mut().flatten() {
-            if matches!(output, Output::Failed(why) if why.starts_with("NOPERM")) {
+            if output.failed_with(FailureKind::NoPermission) {
                 self.report(&Denied::Key("EVAL"));
             }
             let Output::Publishing(script, messages) = output else { continue };

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_lua::library;
 use steadfast_state::commands::script::{FCALL, FCALL_RO};
-use steadfast_state::commands::{Failure, Operation};
+use steadfast_state::commands::{Failure, FailureKind, Operation};
 use steadfast_state::entry::call::{Call, Output};
 
 use crate::service::Node;
@@ -100,7 +100,10 @@ impl Node {
     /// Answers `SCRIPT`, which is about the scripts that this node remembers.
     pub fn script(&self, words: &[Bytes]) -> Result<Output, Failure> {
         let [what, words @ ..] = words else {
-            return Err("ERR wrong number of arguments for 'script' command".into());
+            return Err(Failure::new(
+                FailureKind::WrongArity,
+                "wrong number of arguments for 'script' command",
+            ));
         };
         let mut known = self.inner.scripts.known();
         match (what.to_ascii_uppercase().as_slice(), words) {
@@ -115,29 +118,32 @@ impl Node {
             (b"FLUSH", _) => {
                 let how = words.first().map(|how| how.to_ascii_uppercase());
                 if 1 < words.len() || !matches!(how.as_deref(), None | Some(b"SYNC" | b"ASYNC")) {
-                    return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
+                    return Err("SCRIPT FLUSH only support SYNC|ASYNC option".into());
                 }
                 *known = Known::default();
                 Ok(Output::Done)
             }
             // Each ends by itself, soon.
-            (b"KILL", []) => Err("NOTBUSY No scripts in execution right now.".into()),
+            (b"KILL", []) => Err(Failure::custom("NOTBUSY No scripts in execution right now.")),
             (b"HELP", []) => {
                 let lines = HELP.iter().map(|line| Output::Status((*line).into()));
                 Ok(Output::List(lines.collect()))
             }
             (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => {
                 let what = what.to_ascii_lowercase();
-                let why = format!(
-                    "ERR wrong number of arguments for 'script|{}' command",
-                    what.escape_ascii()
+                let why = Failure::new(
+                    FailureKind::WrongArity,
+                    format!(
+                        "wrong number of arguments for 'script|{}' command",
+                        what.escape_ascii()
+                    ),
                 );
-                Err(Failure(why.into()))
+                Err(why)
             }
-            _ => Err(Failure(
-                format!("ERR unknown subcommand '{}'. Try SCRIPT HELP.", what.escape_ascii())
-                    .into(),
-            )),
+            _ => {
+                Err(format!("unknown subcommand '{}'. Try SCRIPT HELP.", what.escape_ascii())
+                    .into())
+            }
         }
     }
 
@@ -151,11 +157,11 @@ impl Node {
             return Ok(call);
         }
         let libraries = self.libraries();
-        let (library, function) = libraries.find(&call.words[0]).ok_or("ERR Function not found")?;
+        let (library, function) = libraries.find(&call.words[0]).ok_or("Function not found")?;
         if function.flags.iter().any(|flag| flag == "no-writes") {
             (call.operation, _) = Operation::named(FCALL_RO.name.as_bytes()).expect("it is listed");
         } else if operation.name == FCALL_RO.name {
-            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+            return Err("Can not execute a script with write flag using *_ro command.".into());
         }
         call.words[0] = library::caller(library, function);
         Ok(call)

@@ -117,7 +117,7 @@ impl Node {
     pub async fn read_library(&self, code: Bytes) -> Result<(String, Library), Failure> {
         let read =
             self.inner.ctx.seams.snapshots.thread().run(move || Ok(library::load(&code))).await;
-        read.unwrap_or_else(|error: std::io::Error| Err(Failure(format!("ERR {error}").into())))
+        read.unwrap_or_else(|error: std::io::Error| Err(error.to_string().into()))
     }
 
     /// Changes the function libraries, unless `edit` fails. `edit` is retried on conflict.
@@ -134,7 +134,7 @@ impl Node {
                 return Ok(edited);
             }
             if limits::LIBRARIES_BYTES_MAX < after.bytes() {
-                return Ok(Err("ERR all libraries together have 1 MiB at most".into()));
+                return Ok(Err("all libraries together have 1 MiB at most".into()));
             }
             after.version += 1;
             if self.change_settings(MetaCommand::Libraries(after.into()), deadline).await? {

@@ -6,12 +6,14 @@
 //!   permissions  what a user's rights allow
 //!   keyspace     keys, values, deadlines
 //!   entry        log entries and their bytes
+//!   failure      why a command failed
 //! ```
 //!
 //! The crate depends on no runtime, clock or Raft library, so nothing in it can differ between replicas.
 
 pub mod commands;
 pub mod entry;
+mod failure;
 pub mod keyspace;
 pub mod machine;
 pub mod permissions;

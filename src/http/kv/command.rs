@@ -11,7 +11,7 @@ use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
 use steadfast_raft::node::api::{Consistency, Route};
 use steadfast_raft::service::Node;
-use steadfast_state::commands::{Failure, Operation};
+use steadfast_state::commands::Operation;
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
@@ -81,7 +81,7 @@ pub(super) async fn parse(
         let synced = Box::pin(node.sync_libraries(deadline)).await;
         synced.map_err(|error| request_error(&error, RequestKind::Read, &node.status()))?;
     }
-    node.parse(&words[0], rest).map_err(|Failure(why)| refuse(why.into_owned()))
+    node.parse(&words[0], rest).map_err(|why| refuse(why.to_string()))
 }
 
 /// Returns an argument's bytes. Numbers are taken as written: `1.5` equals `"1.5"`.
@@ -114,7 +114,7 @@ pub(super) fn word(output: &Output) -> Result<Word, Box<Problem>> {
             Word::List(pairs.iter().map(pair).collect::<Result<_, Box<Problem>>>()?)
         }
         Output::Failed(why) => {
-            return Err(ErrorCode::CommandFailed.with_detail(why.clone()));
+            return Err(ErrorCode::CommandFailed.with_detail(why.to_string()));
         }
         Output::Error(why) => {
             // From a script or a full Bloom filter. `not_applied` would invite a retry, and released clients cannot
@@ -136,7 +136,7 @@ mod tests {
     fn errors_that_keep_writes_have_an_unknown_outcome() {
         let outcome = |output| word(&output).expect_err("it is an error").outcome;
         let why = || "ERR a".to_owned();
-        assert_eq!(outcome(Output::Failed(why())), Outcome::NotApplied);
+        assert_eq!(outcome(Output::Failed("a".into())), Outcome::NotApplied);
         assert_eq!(outcome(Output::Error(why())), Outcome::Unknown);
         assert_eq!(outcome(Output::List(vec![Output::Error(why())])), Outcome::Unknown);
         let problem = word(&Output::Error(why())).expect_err("it is an error");

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_state::commands::limit::SCRIPTS_TIME as BUSY;
-use steadfast_state::commands::script::{SLOW, Script, Stage};
-use steadfast_state::entry::call::{Batch, Output, ScriptTime};
+use steadfast_state::commands::script::{Script, Stage};
+use steadfast_state::commands::{Failure, FailureKind};
+use steadfast_state::entry::call::{Batch, ScriptTime};
 use steadfast_state::entry::{Command, Entry};
 use steadfast_state::machine::effects::{Effects, ScriptReply};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -25,11 +25,20 @@ use super::propose::ProposeLoop;
 use crate::replica::Shard;
 use crate::replica::types::{self, LeaderId};
 
+const BUSY: Failure = Failure::fixed(
+    FailureKind::Busy,
+    "scripts before this one took too long; it was not run, and can be sent again",
+);
 /// The error for scripts that would grow the data on a full node.
-const FULL: &str =
-    "OOM command not allowed: the memory of the leader is full; the script has changed nothing";
+const FULL: Failure = Failure::fixed(
+    FailureKind::OutOfMemory,
+    "the memory of the leader is full; the script has changed nothing",
+);
 /// The error for scripts that would grow one key past its share of memory.
-const KEY_FULL: &str = "OOM command not allowed: a key may not grow past a quarter of memory_max where keys are evicted; the script has changed nothing";
+const KEY_FULL: Failure = Failure::fixed(
+    FailureKind::OutOfMemory,
+    "a key may not grow past a quarter of memory_max where keys are evicted; the script has changed nothing",
+);
 /// How long a new leader may take to apply what its predecessors left.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -51,17 +60,17 @@ impl ProposeLoop {
             let mut budget = steadfast_lua::Budget::started(limits::SCRIPTS_TIME_MAX);
             let mut run = |script: &Script<'_>, stage: Stage| {
                 if budget.is_spent() {
-                    return (Err(BUSY.into()), stage);
+                    return (Err(BUSY), stage);
                 }
                 let (result, stage) = steadfast_lua::run(script, stage);
                 let is_full = capacity.lacks(stage.bytes().saturating_sub(bytes), evictable_bytes);
                 let key_bytes_max = capacity.key_bytes_max();
                 let result = match () {
                     // It may have been about to delete what it has written.
-                    () if result == Err(SLOW.into()) => result,
-                    () if is_full => Err(FULL.into()),
+                    () if result.as_ref().is_err_and(|it| it.kind() == FailureKind::Slow) => result,
+                    () if is_full => Err(FULL),
                     () if key_bytes_max.is_some_and(|max| max < stage.grown_key_bytes()) => {
-                        Err(KEY_FULL.into())
+                        Err(KEY_FULL)
                     }
                     () => result,
                 };
@@ -90,7 +99,7 @@ impl Shard {
             let mut budget = steadfast_lua::Budget::started(limits::SCRIPTS_TIME_MAX);
             let mut run = |script: &Script<'_>, stage: Stage| {
                 if budget.is_spent() {
-                    (Err(BUSY.into()), stage)
+                    (Err(BUSY), stage)
                 } else {
                     steadfast_lua::run(script, stage)
                 }
@@ -98,11 +107,11 @@ impl Shard {
             Ok::<_, io::Error>(state.run_scripts(entry, &mut run).script_replies)
         });
         let replies = trial.await.expect("a panic in a trial is one of its request");
-        let timed_out = steadfast_lua::timed_out().0;
         let outputs = replies.iter().flatten().flat_map(ScriptReply::outputs);
         let failed = outputs.enumerate().filter_map(|(at, output)| {
-            let Output::Failed(why) = output else { return None };
-            (*why == timed_out || why == BUSY).then(|| (at, why.clone()))
+            let why = output.failure()?;
+            matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy)
+                .then(|| (at, why.clone()))
         });
         batch.script_time = ScriptTime::Tried(failed.collect());
         Some(Command::Run(batch))

@@ -451,7 +451,9 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
         let (short, long) = (limits::QUICK_VISITS_MAX, limits::QUICK_VISITS_MAX + 1);
         assert_eq!(draw(long).await, drawn(long));
         let too_long = draw(limits::VISITS_MAX + 1).await;
-        assert!(matches!(too_long, Ok(Output::Failed(why)) if why.contains("too many items")));
+        assert!(
+            matches!(too_long, Ok(Output::Failed(why)) if why.message().contains("too many items"))
+        );
 
         // Few items, and many bytes.
         let member = Bytes::from(vec![b'm'; limits::QUICK_BYTES_MAX]);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, Release, Value};
 
 use super::number::{float, long_float};
-use super::{Failure, Operation};
+use super::{Failure, FailureKind, Operation};
 
 /// A call's remaining arguments.
 #[derive(Debug)]
@@ -110,8 +110,7 @@ impl<'a> Args<'a> {
 
     /// Takes a key.
     pub fn key(&mut self) -> Result<Key, Failure> {
-        let key = Key::try_from(self.bytes()?.clone());
-        key.map_err(|error| Failure(format!("ERR {error}").into()))
+        Ok(Key::try_from(self.bytes()?.clone())?)
     }
 
     /// Takes all that is left as keys: one at least.
@@ -135,8 +134,7 @@ impl<'a> Args<'a> {
 
     /// Takes a value.
     pub fn value(&mut self) -> Result<Value, Failure> {
-        let value = Value::try_from(self.bytes()?.clone());
-        value.map_err(|error| Failure(format!("ERR {error}").into()))
+        Ok(Value::try_from(self.bytes()?.clone())?)
     }
 
     /// Takes all that is left as values: one at least.
@@ -160,9 +158,9 @@ impl<'a> Args<'a> {
     /// Takes a key count, at least one, and that many keys.
     pub fn counted_keys(
         &mut self,
-        no_number: &'static str,
+        no_number: Failure,
         none: Failure,
-        too_few: &'static str,
+        too_few: Failure,
     ) -> Result<Vec<Key>, Failure> {
         if self.left() < 2 {
             return Err(self.wrong_number());
@@ -170,7 +168,7 @@ impl<'a> Args<'a> {
         let count = integer(self.bytes()?).ok_or(no_number)?;
         let count = usize::try_from(count).ok().filter(|count| 0 < *count).ok_or(none)?;
         if self.left() < count {
-            return Err(too_few.into());
+            return Err(too_few);
         }
         (0..count).map(|_| self.key()).collect()
     }
@@ -180,7 +178,7 @@ impl<'a> Args<'a> {
     pub fn expect_behind(&self, keys: &[Key]) -> Result<(), Failure> {
         match (self.left(), keys.len()) {
             (0, ..=1) => Err(self.wrong_number()),
-            (0, _) => Err(SYNTAX_ERROR.into()),
+            (0, _) => Err(SYNTAX_ERROR),
             _ => Ok(()),
         }
     }
@@ -189,12 +187,12 @@ impl<'a> Args<'a> {
     pub fn count(&mut self) -> Result<Option<usize>, Failure> {
         let Some(word) = self.words.next() else { return Ok(None) };
         let count = integer(word).and_then(|count| usize::try_from(count).ok());
-        count.map(Some).ok_or_else(|| NOT_POSITIVE.into())
+        count.map(Some).ok_or(NOT_POSITIVE)
     }
 
     /// Takes a whole number.
     pub fn integer(&mut self) -> Result<i64, Failure> {
-        integer(self.bytes()?).ok_or_else(|| NOT_AN_INTEGER.into())
+        integer(self.bytes()?).ok_or(NOT_AN_INTEGER)
     }
 
     /// Takes the whole number that the option just read needs.
@@ -205,12 +203,12 @@ impl<'a> Args<'a> {
 
     /// Checks that the option just read has its arguments.
     pub fn expect_for_option(&self, count: usize) -> Result<(), Failure> {
-        if self.left() < count { Err(SYNTAX_ERROR.into()) } else { Ok(()) }
+        if self.left() < count { Err(SYNTAX_ERROR) } else { Ok(()) }
     }
 
     /// Checks that at most so many optional arguments remain.
     pub fn expect_at_most(&self, count: usize) -> Result<(), Failure> {
-        if count < self.left() { Err(SYNTAX_ERROR.into()) } else { Ok(()) }
+        if count < self.left() { Err(SYNTAX_ERROR) } else { Ok(()) }
     }
 
     /// Takes one of these subcommands, each given with its synopsis, and checks its arity.
@@ -222,7 +220,7 @@ impl<'a> Args<'a> {
             None if !is("HELP") => Err(unknown_subcommand(name, word)),
             // Help would name no key, so no shard could give it.
             None if self.left() == 0 => {
-                Err(Failure(format!("ERR usage: {name} {}", self.operation.words).into()))
+                Err(format!("usage: {name} {}", self.operation.words).into())
             }
             Some(_) | None => Err(wrong_number_for(name, word)),
         }
@@ -271,32 +269,39 @@ impl<'a> Args<'a> {
     /// Returns the arity error.
     pub fn wrong_number(&self) -> Failure {
         let name = self.name();
-        Failure(format!("ERR wrong number of arguments for '{name}' command").into())
+        Failure::new(
+            FailureKind::WrongArity,
+            format!("wrong number of arguments for '{name}' command"),
+        )
     }
 
     /// Returns the error for an invalid expiry.
     pub fn invalid_expiry(&self) -> Failure {
         let name = self.name();
-        Failure(format!("ERR invalid expire time in '{name}' command").into())
+        Failure::new(
+            FailureKind::InvalidArgument,
+            format!("invalid expire time in '{name}' command"),
+        )
     }
 }
 
 /// Redis's error for unknown or conflicting options.
-pub const SYNTAX_ERROR: &str = "ERR syntax error";
+pub const SYNTAX_ERROR: Failure = Failure::fixed(FailureKind::Syntax, "syntax error");
 /// Its error for text that is not a 64-bit integer.
-pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+pub const NOT_AN_INTEGER: Failure = Failure::invalid("value is not an integer or out of range");
 
 /// Its error for an invalid count.
-pub const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
+pub const NOT_POSITIVE: Failure = Failure::invalid("value is out of range, must be positive");
 
 /// Parses a blocking timeout in seconds. 0 means no timeout.
 pub fn wait_timeout(text: &[u8]) -> Result<Duration, Failure> {
     /// From here on, the milliseconds overflow in Redis 7.0, which then finds them negative.
     const TOO_MANY_SECONDS: f64 = i64::MAX as f64 / 1e3;
-    let seconds = long_float(text).or(Err("ERR timeout is not a float or out of range"))?;
+    let seconds =
+        long_float(text).or(Err(Failure::invalid("timeout is not a float or out of range")))?;
     let wait_timeout = Duration::try_from_secs_f64(seconds).ok();
     let wait_timeout = wait_timeout.filter(|_| (0.0..TOO_MANY_SECONDS).contains(&seconds));
-    let wait_timeout = wait_timeout.ok_or("ERR timeout is negative")?;
+    let wait_timeout = wait_timeout.ok_or(Failure::invalid("timeout is negative"))?;
     // A tiny timeout must not round to none.
     let is_none = float(text) == Ok(0.0);
     Ok(if is_none { wait_timeout } else { wait_timeout.max(Duration::from_millis(1)) })
@@ -310,17 +315,17 @@ pub fn cursor(text: &[u8]) -> Result<u64, Failure> {
         [b'-', b'0'..=b'9', ..] => unsigned(&text[1..]).map(u64::wrapping_neg),
         _ => unsigned(text),
     };
-    cursor.ok_or_else(|| "ERR invalid cursor".into())
+    cursor.ok_or_else(|| "invalid cursor".into())
 }
 
 /// Checks the number of a database: only 0 exists.
 pub fn database(text: &[u8]) -> Result<(), Failure> {
     match i32::try_from(integer(text).ok_or(NOT_AN_INTEGER)?) {
         Ok(0) => Ok(()),
-        Ok(_) => Err("ERR DB index is out of range".into()),
-        Err(_) => {
-            Err("ERR value is out of range, value must between -2147483648 and 2147483647".into())
-        }
+        Ok(_) => Err("DB index is out of range".into()),
+        Err(_) => Err(Failure::invalid(
+            "value is out of range, value must between -2147483648 and 2147483647",
+        )),
     }
 }
 
@@ -331,13 +336,16 @@ pub fn echoed(word: &[u8]) -> Cow<'_, str> {
 
 /// Returns the error for a subcommand that the command lacks.
 pub fn unknown_subcommand(name: &str, word: &[u8]) -> Failure {
-    Failure(format!("ERR unknown subcommand '{}'. Try {name} HELP.", echoed(word)).into())
+    Failure::new(
+        FailureKind::UnknownSubcommand,
+        format!("unknown subcommand '{}'. Try {name} HELP.", echoed(word)),
+    )
 }
 
 /// Returns the arity error of a subcommand.
 pub fn wrong_number_for(name: &str, word: &[u8]) -> Failure {
     let both = format!("{name}|{}", echoed(word)).to_ascii_lowercase();
-    Failure(format!("ERR wrong number of arguments for '{both}' command").into())
+    Failure::new(FailureKind::WrongArity, format!("wrong number of arguments for '{both}' command"))
 }
 
 /// Parses an integer in canonical form only: `+7` and `007` are rejected.

@@ -150,7 +150,7 @@ impl ReplyBudget {
 
     /// Charges `bytes`.
     pub fn claim(&mut self, bytes: usize, instead: &str) -> Result<(), Failure> {
-        let too_large = || Failure(format!("{}; {instead}", limit::REPLY).into());
+        let too_large = || Failure::limit(format!("the answer would be too large; {instead}"));
         self.left = self.left.checked_sub(bytes).ok_or_else(too_large)?;
         self.left_to_build = self.left_to_build.checked_sub(bytes).ok_or(limit::VISITS)?;
         Ok(())

@@ -18,7 +18,6 @@
 //!    limit or behaviour depends on [`Edit::release`].
 //! 3. An operation that fails has changed nothing.
 
-use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -27,6 +26,7 @@ use steadfast_codec::types::{Key, LogTime, Release, Revision, Slot};
 
 use crate::entry::call::{Batch, Call, Output};
 use crate::entry::{Command, Condition};
+pub use crate::failure::{Failure, FailureKind};
 
 pub mod args;
 pub mod bloom;
@@ -57,7 +57,10 @@ use context::CallContext;
 use script::Stage;
 
 /// Redis's error for a key of the wrong type.
-pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+pub const WRONG_TYPE: Failure = Failure::fixed(
+    FailureKind::WrongType,
+    "Operation against a key holding the wrong kind of value",
+);
 
 macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
@@ -371,26 +374,15 @@ pub type Write = Box<dyn FnOnce(&mut Edit<'_>) -> Result<Output, Failure>>;
 /// Writes through other operations, which are what is logged.
 pub type Ahead = Box<dyn FnOnce(&mut Stage) -> Result<Output, Failure>>;
 
-/// Why an operation failed, as a Redis error message.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Failure(pub Cow<'static, str>);
-
-impl From<&'static str> for Failure {
-    fn from(text: &'static str) -> Self {
-        Self(text.into())
-    }
-}
-
 impl From<crate::permissions::Denied> for Failure {
     fn from(denied: crate::permissions::Denied) -> Self {
-        Self(format!("NOPERM {denied}").into())
+        Self::new(FailureKind::NoPermission, denied.to_string())
     }
 }
 
 impl From<Failure> for Output {
     fn from(failure: Failure) -> Self {
-        Self::Failed(failure.0.into_owned())
+        Self::Failed(failure)
     }
 }
 
@@ -456,12 +448,12 @@ impl Keys {
 /// Validates a client's call, so that nothing is logged that would fail there, or that is not in `release`, which all
 /// nodes run.
 pub fn check(call: &Call, release: Release) -> Result<&'static Operation, Failure> {
-    let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
+    let operation = Operation::numbered(call.operation).ok_or("unknown command")?;
     let (words, words_max) = (call.words.len(), limits::CALL_WORDS_MAX);
     if words_max < words {
-        let start = limit::COMMAND;
-        let why = format!("{start}{words} words; one has at most {words_max}, so send several");
-        return Err(Failure(why.into()));
+        let why =
+            format!("the command has {words} words; one has at most {words_max}, so send several");
+        return Err(Failure::limit(why));
     }
     let mut args = Args::new(operation, &call.words);
     let parsed = match operation.run {
@@ -478,10 +470,10 @@ pub fn check(call: &Call, release: Release) -> Result<&'static Operation, Failur
     // Requests wait for 0.2 by themselves, since a new cluster begins without it.
     if release.max(Release::V0_2) < needed {
         let why = format!(
-            "ERR this use of '{}' needs release {needed} on all nodes; finish the upgrade first",
+            "this use of '{}' needs release {needed} on all nodes; finish the upgrade first",
             args.name()
         );
-        return Err(Failure(why.into()));
+        return Err(why.into());
     }
     Ok(operation)
 }
@@ -496,7 +488,7 @@ pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut context: Call
         let steps = usize::try_from(cost::string_steps(call)).unwrap_or(usize::MAX);
         let output = view.visits().take(steps).map_or_else(Output::from, |()| read(call, &view));
         (bytes, visited) = (bytes + output.bytes(), visited + view.visited());
-        let ran_out = ran_out_of_visits(&output);
+        let ran_out = output.failed_with(FailureKind::TooManyVisits);
         if (context.answer_bytes_max < bytes || ran_out) && !outputs.is_empty() {
             break;
         }
@@ -512,11 +504,6 @@ pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut context: Call
     due.map_or(Ok(outputs), Err)
 }
 
-/// Whether a call failed because it exceeded its item budget.
-pub fn ran_out_of_visits(output: &Output) -> bool {
-    matches!(output, Output::Failed(why) if why == limit::VISITS)
-}
-
 /// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
 /// time. The state's time must then advance first, or a key could be absent in one reply and present in the next.
 pub type Looked = Result<Vec<Output>, LogTime>;
@@ -524,8 +511,8 @@ pub type Looked = Result<Vec<Output>, LogTime>;
 /// Runs a call that reads.
 fn read(call: &Call, view: &View<'_>) -> Output {
     let run = || {
-        let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
-        let Run::Read(parse) = operation.run else { return Err("ERR this command writes".into()) };
+        let operation = Operation::numbered(call.operation).ok_or("unknown command")?;
+        let Run::Read(parse) = operation.run else { return Err("this command writes".into()) };
         parse(&mut Args::new(operation, &call.words))?(view)
     };
     run().unwrap_or_else(Output::from)
@@ -575,7 +562,7 @@ fn one(
     let output = write_if_answer_fits(call, keyspace.edit(changes, context), context);
     match keyspace.enforce_limits(checkpoint, changes) {
         Ok(()) => output,
-        Err(violation) => Output::Failed(violation.to_redis_error()),
+        Err(violation) => Failure::from(&violation).into(),
     }
 }
 
@@ -601,15 +588,19 @@ fn write_if_answer_fits(call: &Call, mut edit: Edit<'_>, context: CallContext) -
 pub fn fit(output: Output, bytes_max: usize) -> Result<Output, Failure> {
     let fits =
         output.bytes() <= bytes_max || matches!(output, Output::Failed(_) | Output::Error(_));
-    if fits { Ok(output) } else { Err(limit::REPLIES.into()) }
+    if fits {
+        Ok(output)
+    } else {
+        Err(Failure::limit("the answers are too large together; this command was not carried out"))
+    }
 }
 
 /// Runs a writing call from an entry.
 fn write(call: &Call, edit: &mut Edit<'_>) -> Output {
     let mut run = || {
-        let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
+        let operation = Operation::numbered(call.operation).ok_or("unknown command")?;
         let (Run::Write(parse) | Run::Copy(parse)) = operation.run else {
-            return Err("ERR this command does not write".into());
+            return Err("this command does not write".into());
         };
         parse(&mut Args::new(operation, &call.words))?(edit.by(operation.name))
     };

@@ -13,7 +13,7 @@ pub fn sum(a: &[u8], b: &[u8]) -> Result<String, Failure> {
     if sum.is_finite() {
         Ok(sum.to_string())
     } else {
-        Err("ERR increment would produce NaN or Infinity".into())
+        Err("increment would produce NaN or Infinity".into())
     }
 }
 
@@ -58,12 +58,12 @@ impl fmt::Display for Decimal {
     }
 }
 
-const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+const NOT_A_FLOAT: Failure = Failure::invalid("value is not a valid float");
 
 /// Reads a number that may have a fraction, or be infinite. It must not round to zero or infinity.
 pub fn float(text: &[u8]) -> Result<f64, Failure> {
     let number = nearest(text).filter(|number| !is_lost(text, *number));
-    number.ok_or_else(|| NOT_A_FLOAT.into())
+    number.ok_or(NOT_A_FLOAT)
 }
 
 /// Reads a number for which Redis uses a `long double`. It may round to zero or infinity if it fits one of those.
@@ -79,7 +79,7 @@ pub fn long_float(text: &[u8]) -> Result<f64, Failure> {
             && scaled(4_951).is_some_and(|it| 1.823 < it)
     };
     let number = nearest(text).filter(|number| !is_lost(text, *number) || fits());
-    number.ok_or_else(|| NOT_A_FLOAT.into())
+    number.ok_or(NOT_A_FLOAT)
 }
 
 /// Reads a decimal or hexadecimal number as the nearest `f64`, which may be zero or infinite.
@@ -152,7 +152,7 @@ mod tests {
         }
         let out_of_range = ["1e400", "-1e400", "1e-400", "2e-324", "0x1p1024", "0x1p-1075"];
         for text in out_of_range.into_iter().chain(["", " 1", "nan", "0x", "0x1p", "0x+1"]) {
-            assert_eq!(float(text.as_bytes()), Err(NOT_A_FLOAT.into()), "{text}");
+            assert_eq!(float(text.as_bytes()), Err(NOT_A_FLOAT), "{text}");
         }
         let texts = ["1e4932", "1e-4940", "1.2e4932", "1e-5000"];
         let read = texts.map(|text| long_float(text.as_bytes()).ok());

@@ -33,7 +33,7 @@ impl Asked {
             match option.as_str() {
                 "MATCH" if 0 < args.left() => pattern = Some(args.bytes()?.clone()),
                 "COUNT" if 0 < args.left() => count = args.integer()?,
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         let count = usize::try_from(count).ok().filter(|count| 0 < *count).ok_or(SYNTAX_ERROR)?;
@@ -115,16 +115,18 @@ pub fn random(
     let key = args.key()?;
     let count = if 0 < args.left() { Some(args.integer()?) } else { None };
     if count == Some(i64::MIN) {
-        return Err("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807".into());
+        return Err(Failure::invalid(
+            "value is out of range, value must between -9223372036854775807 and 9223372036854775807",
+        ));
     }
     args.expect_at_most(1)?;
     let with_values = match args.option() {
         None => false,
         Some(word) if word == option => true,
-        Some(_) => return Err(SYNTAX_ERROR.into()),
+        Some(_) => return Err(SYNTAX_ERROR),
     };
     if with_values && count.is_some_and(|count| i64::MAX / 2 < count.abs()) {
-        return Err("ERR value is out of range".into());
+        return Err(Failure::invalid("value is out of range"));
     }
     Ok(Box::new(move |view| {
         let (names, mut room) = (find(view, &key)?, view.room());

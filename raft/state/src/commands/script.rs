@@ -20,7 +20,7 @@ use steadfast_codec::types::{LogTime, Slot};
 
 use super::args::{Args, NOT_AN_INTEGER, integer};
 use super::context::CallContext;
-use super::{Failure, Keys, Operation, Run, limit, one, read};
+use super::{Failure, FailureKind, Keys, Operation, Run, one, read};
 use crate::entry::access::Rights;
 use crate::entry::call::{Batch, Call, Output, Published, ScriptTime};
 use crate::keyspace::undo::Undo;
@@ -60,22 +60,28 @@ pub const FCALL_RO: Operation =
     script("FCALL_RO", FUNCTION_WORDS, "Calls a function with the no-writes flag.");
 
 /// Redis's error for an unknown script hash. Clients then send the source.
-pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");
 /// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
-pub const SLOW: &str = "SLOW the script needs more time";
+pub const SLOW: Failure = Failure::fixed(FailureKind::Slow, "the script needs more time");
 /// Its error for commands not allowed in a script.
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
+/// The error for a command about all keys.
+const NOT_ALLOWED_HERE: Failure = Failure::fixed(
+    FailureKind::Limit,
+    "This Redis command is not allowed from script here, though it is in Redis",
+);
 
 /// Validates such a call's arguments.
 fn check(args: &mut Args<'_>) -> Result<(), Failure> {
     args.bytes()?;
     let count = integer(args.bytes()?).ok_or_else(|| {
         let is_function = args.name().starts_with("fcall");
-        if is_function { "ERR Bad number of keys provided" } else { NOT_AN_INTEGER }
+        if is_function { Failure::invalid("Bad number of keys provided") } else { NOT_AN_INTEGER }
     })?;
-    let count = usize::try_from(count).or(Err("ERR Number of keys can't be negative"))?;
+    let count =
+        usize::try_from(count).or(Err(Failure::invalid("Number of keys can't be negative")))?;
     if args.left() < count {
-        return Err("ERR Number of keys can't be greater than number of args".into());
+        return Err(Failure::invalid("Number of keys can't be greater than number of args"));
     }
     for _ in 0..count {
         args.key()?;
@@ -241,19 +247,18 @@ impl Stage {
             return self.other(name, &words);
         };
         if operation.keys == Keys::NONE {
-            return Err(limit::SCRIPT_COMMAND.into());
+            return Err(NOT_ALLOWED_HERE);
         }
         if matches!(operation.run, Run::Script(_)) {
             return Err(NOT_ALLOWED.into());
         }
         let call = Call { operation: number, words };
-        super::check(&call, self.keyspace.release()).map_err(|Failure(why)| {
-            let is_number = why.starts_with("ERR wrong number of arguments");
-            let instead = "ERR Wrong number of args calling Redis command from script";
-            if is_number { instead.into() } else { Failure(why) }
+        super::check(&call, self.keyspace.release()).map_err(|why| {
+            let instead = "Wrong number of args calling Redis command from script";
+            if why.kind() == FailureKind::WrongArity { instead.into() } else { why }
         })?;
         if self.only_reads && operation.writes() {
-            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+            return Err("Write commands are not allowed from read-only scripts.".into());
         }
         let is_here = |key| match self.key_scope {
             KeyScope::Nowhere => false,
@@ -261,8 +266,10 @@ impl Stage {
             KeyScope::Everywhere => true,
         };
         if !call.keys().all(is_here) {
-            let advice = "give them a common {tag}, and pass one at least";
-            return Err(Failure(format!("{}: {advice}", limit::SCRIPT_SLOT).into()));
+            return Err(Failure::limit(
+                "Script attempted to access a key in another slot than those of its KEYS: \
+                 give them a common {tag}, and pass one at least",
+            ));
         }
         if let Run::Ahead(_) = operation.run {
             // The script may catch its error, and must then find none of it applied.
@@ -273,7 +280,7 @@ impl Stage {
 
     /// Runs an operation whose writes are logged instead of itself.
     pub fn lead(&mut self, call: &Call) -> Result<Output, Failure> {
-        let operation = Operation::numbered(call.operation).ok_or("ERR unknown command")?;
+        let operation = Operation::numbered(call.operation).ok_or("unknown command")?;
         let Run::Ahead(parse) = operation.run else { return Err(NOT_ALLOWED.into()) };
         parse(&mut Args::new(operation, &call.words))?(self)
     }
@@ -282,7 +289,7 @@ impl Stage {
     pub fn write(&mut self, operation: &Operation, words: Vec<Bytes>) -> Result<Output, Failure> {
         let (operation, _) = Operation::named(operation.name.as_bytes()).expect("it is listed");
         let output = self.execute(&Call { operation, words });
-        if let Output::Failed(why) = output { Err(Failure(why.into())) } else { Ok(output) }
+        if let Output::Failed(why) = output { Err(why) } else { Ok(output) }
     }
 
     /// Returns what a read would see now.
@@ -294,16 +301,16 @@ impl Stage {
     /// Records a message. Its receivers are not known yet.
     fn publish(&mut self, is_sharded: bool, words: &[Bytes; 2]) -> Result<Output, Failure> {
         if self.only_reads {
-            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+            return Err("Write commands are not allowed from read-only scripts.".into());
         }
         let [channel, payload] = words.clone();
         if limits::CHANNEL_BYTES_MAX < channel.len() {
-            return Err(limit::SCRIPT_CHANNEL.into());
+            return Err(Failure::limit("the channel's name is too long"));
         }
         let message = Published { is_sharded, channel, payload };
         self.bytes += message.bytes();
         if limits::TRANSACTION_BYTES_MAX < self.bytes {
-            return Err(limit::SCRIPT_MESSAGES.into());
+            return Err(Failure::limit("the script publishes and writes too much"));
         }
         self.published.push(message);
         Ok(Output::Integer(0))
@@ -332,9 +339,9 @@ impl Stage {
             (b"PING", []) => Ok(Output::Status("PONG".into())),
             (b"PING" | b"ECHO", [word]) => Ok(Output::Bytes(word.clone())),
             (b"SELECT", [index]) if index == "0" => Ok(Output::Done),
-            (b"KEYS" | b"SCAN" | b"FLUSHALL" | b"FLUSHDB", _) => Err(limit::SCRIPT_COMMAND.into()),
+            (b"KEYS" | b"SCAN" | b"FLUSHALL" | b"FLUSHDB", _) => Err(NOT_ALLOWED_HERE),
             (name, _) if ELSEWHERE.contains(&name) => Err(NOT_ALLOWED.into()),
-            _ => Err("ERR Unknown Redis command called from script".into()),
+            _ => Err("Unknown Redis command called from script".into()),
         }
     }
 
@@ -351,9 +358,8 @@ impl Stage {
         if limits::TRANSACTION_BYTES_MAX < bytes || self.written.len() == limits::SCRIPT_WRITES_MAX
         {
             let (most, in_all) = (limits::SCRIPT_WRITES_MAX, limits::TRANSACTION_BYTES_MAX);
-            let why =
-                format!("{} {most} times at most, and {in_all} bytes in all", limit::SCRIPT_WRITES);
-            return Output::Failed(why);
+            let why = format!("a script writes {most} times at most, and {in_all} bytes in all");
+            return Failure::limit(why).into();
         }
         if let Some(undo) = &mut self.undo {
             call.keys().for_each(|key| undo.save(&self.keyspace, key));

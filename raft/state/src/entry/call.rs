@@ -20,6 +20,7 @@
 
 use std::borrow::Cow;
 
+use crate::failure::{Failure, FailureKind};
 use bytes::Bytes;
 use steadfast_codec::types::{Key, Release, Revision};
 use steadfast_codec::{
@@ -74,7 +75,7 @@ pub enum ScriptTime {
     /// [`limits::SCRIPT_BRIEF_TIME_MAX`] each. If one needs more, the whole batch has no effect.
     Brief,
     /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
-    Tried(Vec<(usize, String)>),
+    Tried(Vec<(usize, Failure)>),
 }
 
 /// The reply of an operation.
@@ -102,8 +103,8 @@ pub enum Output {
     Set(Vec<Self>),
     /// A number that may have a fraction, as its text.
     Number(String),
-    /// It was not executed. The text begins with an error code, as in `WRONGTYPE ...`.
-    Failed(String),
+    /// It was not executed.
+    Failed(Failure),
     /// An error reply of a script. Its writes are kept.
     Error(String),
     /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
@@ -212,6 +213,16 @@ impl Output {
         Self::Integer(i64::try_from(count).expect("what is in memory is counted in 64 bits"))
     }
 
+    /// Returns why it was not executed, if it was not.
+    pub fn failure(&self) -> Option<&Failure> {
+        if let Self::Failed(failure) = self { Some(failure) } else { None }
+    }
+
+    /// Whether it is a failure of this kind.
+    pub fn failed_with(&self, kind: FailureKind) -> bool {
+        self.failure().is_some_and(|failure| failure.kind() == kind)
+    }
+
     /// Returns its approximate size in bytes.
     pub fn bytes(&self) -> usize {
         match self {
@@ -221,7 +232,8 @@ impl Output {
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => {
                 5 + pairs.iter().map(|(a, b)| a.bytes() + b.bytes()).sum::<usize>()
             }
-            Self::Failed(text) | Self::Error(text) | Self::Number(text) => 5 + text.len(),
+            Self::Failed(failure) => 5 + failure.bytes(),
+            Self::Error(text) | Self::Number(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
             Self::Publishing(answer, messages) => {
                 5 + answer.bytes() + messages.iter().map(Published::bytes).sum::<usize>()
@@ -256,7 +268,7 @@ impl Output {
                 }
             }
             NUMBER => Self::Number(get_text(input)?),
-            FAILED => Self::Failed(get_text(input)?),
+            FAILED => Self::Failed(Failure::parse(&get_text(input)?)),
             ERROR => Self::Error(get_text(input)?),
             PUBLISHING => {
                 let answer = Self::get_within(input, depth - 1)?;
@@ -281,7 +293,7 @@ impl Encode for Output {
             Self::Map(pairs) => put_list(out, MAP, pairs),
             Self::Pairs(pairs) => put_list(out, PAIRS, pairs),
             Self::Named(pairs) => put_list(out, NAMED, pairs),
-            Self::Failed(text) => put_text(out, FAILED, text),
+            Self::Failed(failure) => put_text(out, FAILED, &failure.to_string()),
             Self::Error(text) => put_text(out, ERROR, text),
             Self::Status(text) => put_text(out, STATUS, text),
             Self::Publishing(answer, messages) => {

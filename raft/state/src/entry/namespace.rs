@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::failure::{Failure, FailureKind};
 use steadfast_codec::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use steadfast_codec::types::TtlMs;
 use steadfast_codec::{Decode, DecodeError, Encode, Sink, Source, layout};
@@ -146,14 +147,14 @@ pub enum Limit {
     ValueSize = 1,
 }
 
-impl Violation {
-    /// Returns it as the error of a Redis command.
-    pub fn to_redis_error(&self) -> String {
-        let code = match self.limit {
-            Limit::Quota => "OOM command not allowed:",
-            Limit::ValueSize => "ERR",
+impl From<&Violation> for Failure {
+    fn from(violation: &Violation) -> Self {
+        let kind = match violation.limit {
+            Limit::Quota => FailureKind::OutOfMemory,
+            Limit::ValueSize => FailureKind::Limit,
         };
-        format!("{code} {self}; the command changed nothing, see `steadfast namespace list`")
+        let advice = "the command changed nothing, see `steadfast namespace list`";
+        Self::new(kind, format!("{violation}; {advice}"))
     }
 }
 

@@ -370,7 +370,7 @@ impl Keyspace {
         update: impl FnOnce(&mut T) -> Result<R, Failure>,
     ) -> Result<(R, Outcome), Failure> {
         let Some(Stored::Collected(collected)) = self.stored.get_mut(key.as_bytes()) else {
-            return Err(WRONG_TYPE.into());
+            return Err(WRONG_TYPE);
         };
         let Collected { collection, revision: last, deadline, .. } = Arc::make_mut(collected);
         let (before, end_before) = (collection.counted_bytes(), collection.first_end());
@@ -681,7 +681,7 @@ impl Edit<'_> {
 }
 
 fn typed<T: Typed>(stored: Option<&Stored>) -> Result<Option<&T>, Failure> {
-    stored.map(|stored| T::of(stored).ok_or_else(|| WRONG_TYPE.into())).transpose()
+    stored.map(|stored| T::of(stored).ok_or(WRONG_TYPE)).transpose()
 }
 
 /// What a read sees.

@@ -17,7 +17,7 @@ use steadfast_codec::types::{Revision, Slot};
 
 use super::State;
 use crate::commands::script::{Interpreter, KeyScope, SLOW, Stage};
-use crate::commands::{Failure, fit, limit};
+use crate::commands::{Failure, FailureKind, fit, limit};
 use crate::entry::call::{Batch, Call, Output, ScriptTime};
 use crate::entry::eviction::EVICTION_BYTES;
 use crate::entry::{Command, CommandResult, Entry, Reply, codec};
@@ -136,8 +136,8 @@ impl State {
             for at in 0..batch.calls.len() {
                 let output =
                     stage.attempt(|stage| fit(self.run_call(batch, at, stage, run)?, room));
-                if stage.is_brief() && is_slow(&output) {
-                    return Err(SLOW.into());
+                if stage.is_brief() && output.failed_with(FailureKind::Slow) {
+                    return Err(SLOW);
                 }
                 if let Some(why) = limit::aborting(&output).filter(|_| batch.is_transaction) {
                     return Err(why);
@@ -164,7 +164,7 @@ impl State {
         if let ScriptTime::Tried(failed) = &batch.script_time
             && let Some((_, why)) = failed.iter().find(|(failed, _)| *failed == at)
         {
-            return Err(Failure(why.clone().into()));
+            return Err(why.clone());
         }
         let call = &batch.calls[at];
         let Some(script) = call.script() else { return Ok(stage.execute(call)) };
@@ -183,9 +183,4 @@ impl State {
             (_, None) => KeyScope::Nowhere,
         }
     }
-}
-
-/// Whether a reply says that a script needs more than a brief run.
-pub fn is_slow(output: &Output) -> bool {
-    matches!(output, Output::Failed(why) if why == SLOW)
 }

@@ -47,7 +47,7 @@ fn batches_and_their_answers_keep_their_bytes() {
         Output::Pairs(vec![(Output::Bytes(text("a")), Output::Number("1.5".to_owned()))]),
         Output::Named(vec![(Output::Bytes(text("a")), Output::List(vec![Output::Nil]))]),
         Output::Set(vec![Output::Bytes(text("a"))]),
-        Output::Failed("ERR no".to_owned()),
+        Output::Failed("no".into()),
     ];
     for outputs in [None, Some(outputs)] {
         let mut out = BytesMut::new();

@@ -183,7 +183,7 @@ pub(super) fn run(state: &State, call: &Call) -> (State, String) {
     let CommandResult::Outputs(Some(outputs)) = applied.replies.remove(0).result else {
         panic!("a batch without watched keys has outputs")
     };
-    (state, if let Output::Failed(why) = &outputs[0] { why.clone() } else { String::new() })
+    (state, if let Output::Failed(why) = &outputs[0] { why.to_string() } else { String::new() })
 }
 
 /// Or a value that was fetched would be stored by one replica and refused by another.

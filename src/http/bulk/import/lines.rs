@@ -366,9 +366,7 @@ impl StoreError {
 
 /// Fails if a call did. The others of its batch have taken effect.
 fn check_outputs(outputs: &[Output]) -> Result<(), StoreError> {
-    let failed =
-        outputs.iter().find_map(|it| if let Output::Failed(why) = it { Some(why) } else { None });
-    failed.map_or(Ok(()), |why| {
+    outputs.iter().find_map(Output::failure).map_or(Ok(()), |why| {
         let why = format!("its key is now missing or incomplete, since items were refused ({why})");
         Err(StoreError {
             problem: ErrorCode::CommandFailed.with_title("Items were not stored", why, ""),

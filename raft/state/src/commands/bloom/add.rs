@@ -26,18 +26,18 @@ pub const BF_RESERVE: Operation = Operation {
             match option.as_str() {
                 "EXPANSION" => factor = Some(expansion(args)?),
                 "NONSCALING" => scales = false,
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         let expansion = match (scales, factor) {
             (true, _) => factor.unwrap_or(Header::DEFAULT.expansion),
             (false, None | Some(0)) => 0,
-            (false, Some(_)) => return Err("ERR Nonscaling filters cannot expand".into()),
+            (false, Some(_)) => return Err("Nonscaling filters cannot expand".into()),
         };
         let header = Header { capacity, expansion, hashes, items: 0 };
         Ok(Box::new(move |edit| {
             let is_new = edit.update(&key, |filter: &mut Bloom| Ok(filter.create(header)))?;
-            if is_new { Ok(Output::Done) } else { Err("ERR item exists".into()) }
+            if is_new { Ok(Output::Done) } else { Err("item exists".into()) }
         }))
     }),
 };
@@ -88,7 +88,7 @@ pub const BF_INSERT: Operation = Operation {
                 "NOCREATE" => creates = false,
                 "NONSCALING" => scales = false,
                 "ITEMS" => break,
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         if !scales {
@@ -108,7 +108,7 @@ pub const BF_LOAD: Operation = Operation {
     run: Run::Write(|args| {
         let (key, records) = (args.key()?, args.values()?);
         if !records.iter().all(|record| is_record(record.as_bytes())) {
-            return Err("ERR an item is not part of a Bloom filter, as ITEMS returns them".into());
+            return Err("an item is not part of a Bloom filter, as ITEMS returns them".into());
         }
         Ok(Box::new(move |edit| {
             edit.update(&key, |filter: &mut Bloom| {
@@ -142,9 +142,9 @@ fn add_all(key: Key, new: Option<Header>, items: Vec<Value>) -> Write {
 
 /// Takes an error rate, and returns how often 1 must be halved to reach it. Halving is exact; a logarithm is not.
 fn hashes(args: &mut Args<'_>) -> Result<u8, Failure> {
-    let rate = float(args.bytes()?).or(Err("ERR bad error rate"))?;
+    let rate = float(args.bytes()?).or(Err("bad error rate"))?;
     if rate <= 0.0 || 1.0 <= rate {
-        return Err("ERR error rate must be in the range (0.000000, 1.000000)".into());
+        return Err("error rate must be in the range (0.000000, 1.000000)".into());
     }
     let is_enough = |hashes: &u8| 1.0 <= rate * (1_u64 << hashes) as f64;
     // As in Redis, no rate is above a quarter.
@@ -152,18 +152,16 @@ fn hashes(args: &mut Args<'_>) -> Result<u8, Failure> {
 }
 
 fn capacity(args: &mut Args<'_>) -> Result<u64, Failure> {
-    match u64::try_from(integer(args.bytes()?).ok_or("ERR bad capacity")?) {
+    match u64::try_from(integer(args.bytes()?).ok_or("bad capacity")?) {
         Ok(capacity @ 1..=CAPACITY_MAX) => Ok(capacity),
-        _ => Err(Failure(format!("ERR capacity must be in the range [1, {CAPACITY_MAX}]").into())),
+        _ => Err(format!("capacity must be in the range [1, {CAPACITY_MAX}]").into()),
     }
 }
 
 fn expansion(args: &mut Args<'_>) -> Result<u16, Failure> {
-    let word = args.bytes().or(Err("ERR no expansion"))?;
-    match u16::try_from(integer(word).ok_or("ERR bad expansion")?) {
+    let word = args.bytes().or(Err("no expansion"))?;
+    match u16::try_from(integer(word).ok_or("bad expansion")?) {
         Ok(expansion @ ..=EXPANSION_MAX) => Ok(expansion),
-        _ => {
-            Err(Failure(format!("ERR expansion must be in the range [0, {EXPANSION_MAX}]").into()))
-        }
+        _ => Err(format!("expansion must be in the range [0, {EXPANSION_MAX}]").into()),
     }
 }

@@ -8,7 +8,7 @@ use crate::entry::call::Output;
 use crate::permissions::Category;
 
 /// Redis's error for a missing filter.
-pub(super) const NOT_FOUND: &str = "ERR not found";
+pub(super) const NOT_FOUND: &str = "not found";
 
 /// The fields of `BF.INFO`: the option that selects each, and its label.
 const FIELDS: [(&str, &str); 5] = [
@@ -73,7 +73,7 @@ pub const BF_INFO: Operation = Operation {
     run: Run::Read(|args| {
         let key = args.key()?;
         let field = args.option().map(|option| FIELDS.iter().position(|it| it.0 == option));
-        let field = field.map(|at| at.ok_or("ERR Invalid information value")).transpose()?;
+        let field = field.map(|at| at.ok_or("Invalid information value")).transpose()?;
         Ok(Box::new(move |view| {
             let filter = view.find::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
             let header = filter.header();

@@ -203,8 +203,8 @@ impl Bloom {
         header.items += 1;
         if header.total_capacity() < header.items {
             return Err(match header.expansion {
-                0 => "ERR non scaling filter is full".into(),
-                _ => Failure(format!("ERR filter is full: it has {LAYERS_MAX} sub-filters").into()),
+                0 => "non scaling filter is full".into(),
+                _ => Failure::from(format!("filter is full: it has {LAYERS_MAX} sub-filters")),
             });
         }
         let layer = header.layers().last().expect("there is at least one");

@@ -44,7 +44,7 @@ fn a_filter_with_all_its_layers_refuses_more() {
     let header = Header { capacity: 1, expansion: 1, ..Header::DEFAULT };
     let mut filter = filled(header, LAYERS_MAX.into());
     filter.take_changed();
-    assert_eq!(filter.add(b"more"), Err("ERR filter is full: it has 64 sub-filters".into()));
+    assert_eq!(filter.add(b"more"), Err("filter is full: it has 64 sub-filters".into()));
     assert!(!filter.take_changed());
 }
 

@@ -8,7 +8,7 @@ use steadfast_codec::types::{LogTime, Value};
 use super::{END_MAX, Hash, Seen};
 use crate::commands::args::{Args, MILLISECOND, Moment, NOT_AN_INTEGER, SECOND, integer};
 use crate::commands::key::expire::Only;
-use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
+use crate::commands::{Failure, FailureKind, Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
@@ -211,7 +211,7 @@ const SET: i64 = 1;
 const GONE: i64 = 2;
 
 const INSTEAD: &str = "ask for fewer fields at once";
-const NOT_IN_PLACE: &str = "ERR Mandatory argument FIELDS is missing or not at the right position";
+const NOT_IN_PLACE: &str = "Mandatory argument FIELDS is missing or not at the right position";
 
 fn value(hash: &Hash, field: &Value, now: LogTime) -> Output {
     let value = hash.get(field.as_bytes(), now);
@@ -240,16 +240,16 @@ fn expire(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Wr
         match word.to_ascii_uppercase().as_slice() {
             b"FIELDS" if fields.is_some() => return Err(TWICE.into()),
             b"FIELDS" if args.left() < 2 => {
-                return Err("ERR FIELDS requires at least numfields and one field argument".into());
+                return Err("FIELDS requires at least numfields and one field argument".into());
             }
             b"FIELDS" => {
-                let none = "ERR Parameter `numFields` should be greater than 0";
+                let none = "Parameter `numFields` should be greater than 0";
                 fields = Some(some_fields(args, none, Width::Names)?);
             }
             option => {
                 let option = Only::of(option).ok_or_else(|| unknown(word))?;
                 if only.is_some_and(|only| only != option) {
-                    return Err("ERR Multiple condition flags specified".into());
+                    return Err("Multiple condition flags specified".into());
                 }
                 only = Some(option);
             }
@@ -293,9 +293,9 @@ fn fields(args: &mut Args<'_>) -> Result<Vec<Value>, Failure> {
         return Err(NOT_IN_PLACE.into());
     }
     let count = integer(args.bytes()?).filter(|count| 0 < *count);
-    let count = count.ok_or("ERR Number of fields must be a positive integer")?;
+    let count = count.ok_or("Number of fields must be a positive integer")?;
     if usize::try_from(count) != Ok(args.left()) {
-        return Err("ERR The `numfields` parameter must match the number of arguments".into());
+        return Err("The `numfields` parameter must match the number of arguments".into());
     }
     args.values()
 }
@@ -308,11 +308,11 @@ enum Width {
     Pairs = 2,
 }
 
-const MISSING: &str = "ERR missing FIELDS argument";
-const TWICE: &str = "ERR FIELDS keyword specified multiple times";
+const MISSING: &str = "missing FIELDS argument";
+const TWICE: &str = "FIELDS keyword specified multiple times";
 
 fn unknown(word: &[u8]) -> Failure {
-    Failure(format!("ERR unknown argument: {}", String::from_utf8_lossy(word)).into())
+    Failure::from(format!("unknown argument: {}", String::from_utf8_lossy(word)))
 }
 
 /// Parses a count and that many fields. Options may follow.
@@ -324,7 +324,7 @@ fn some_fields(
     let count = integer(args.bytes()?).filter(|count| 0 < *count).ok_or(none)?;
     let words = usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(width as usize);
     if args.left() < words {
-        return Err("ERR wrong number of arguments".into());
+        return Err(Failure::new(FailureKind::WrongArity, "wrong number of arguments"));
     }
     (0..words).map(|_| args.value()).collect()
 }
@@ -333,7 +333,7 @@ fn some_fields(
 fn moment(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Moment, Failure> {
     let time = integer(args.bytes()?).ok_or(NOT_AN_INTEGER)?;
     if time < 0 {
-        return Err("ERR invalid expire time, must be >= 0".into());
+        return Err(Failure::invalid("invalid expire time, must be >= 0"));
     }
     let ms = time.checked_mul(unit_ms).filter(|ms| ms.cast_unsigned() <= END_MAX.0);
     ms.map(of).ok_or_else(|| args.invalid_expiry())
@@ -386,10 +386,10 @@ impl Asked {
                 (b"FIELDS", _) if fields.is_some() => return Err(TWICE.into()),
                 (b"FIELDS", _) if args.left() < 2 => return Err(args.wrong_number()),
                 (b"FIELDS", _) => {
-                    fields = Some(some_fields(args, "ERR invalid number of fields", width)?);
+                    fields = Some(some_fields(args, "invalid number of fields", width)?);
                 }
                 (b"FNX" | b"FXX", Width::Pairs) if exist.is_some() => {
-                    return Err("ERR Only one of FXX or FNX arguments can be specified".into());
+                    return Err("Only one of FXX or FNX arguments can be specified".into());
                 }
                 (b"FNX", Width::Pairs) => exist = Some(false),
                 (b"FXX", Width::Pairs) => exist = Some(true),
@@ -399,7 +399,7 @@ impl Asked {
                     return Err(one_end(width));
                 }
                 _ if is_end && end.is_some() => return Err(one_end(width)),
-                _ if is_end && args.left() == 0 => return Err("ERR missing expire time".into()),
+                _ if is_end && args.left() == 0 => return Err("missing expire time".into()),
                 (b"EX", _) => end = Some(End::At(moment(args, SECOND, Moment::In)?)),
                 (b"PX", _) => end = Some(End::At(moment(args, MILLISECOND, Moment::In)?)),
                 (b"EXAT", _) => end = Some(End::At(moment(args, SECOND, Moment::At)?)),
@@ -413,6 +413,6 @@ impl Asked {
 
 fn one_end(width: Width) -> Failure {
     let last = if matches!(width, Width::Names) { "PERSIST" } else { "KEEPTTL" };
-    let why = format!("ERR Only one of EX, PX, EXAT, PXAT or {last} arguments can be specified");
-    Failure(why.into())
+    let why = format!("Only one of EX, PX, EXAT, PXAT or {last} arguments can be specified");
+    Failure::from(why)
 }

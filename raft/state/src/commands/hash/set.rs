@@ -83,11 +83,9 @@ pub const HINCRBY: Operation = Operation {
             let sum = edit.update(&key, |hash: &mut Hash| {
                 let before = match hash.get(field.as_bytes(), now) {
                     None => 0,
-                    Some(value) => {
-                        integer(value.bytes()).ok_or("ERR hash value is not an integer")?
-                    }
+                    Some(value) => integer(value.bytes()).ok_or("hash value is not an integer")?,
                 };
-                let overflow = "ERR increment or decrement would overflow";
+                let overflow = "increment or decrement would overflow";
                 let sum = before.checked_add(by).ok_or(overflow)?;
                 hash.keep(field.as_bytes(), sum.to_string().as_bytes(), now);
                 Ok(sum)
@@ -107,13 +105,13 @@ pub const HINCRBYFLOAT: Operation = Operation {
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.value()?);
         if long_float(by.as_bytes())?.is_infinite() {
-            return Err("ERR value is NaN or Infinity".into());
+            return Err("value is NaN or Infinity".into());
         }
         Ok(Box::new(move |edit| {
             let now = edit.now();
             let sum = edit.update(&key, |hash: &mut Hash| {
                 let before = hash.get(field.as_bytes(), now).map_or(&b"0"[..], Item::bytes);
-                long_float(before).map_err(|_no_number| "ERR hash value is not a float")?;
+                long_float(before).map_err(|_no_number| "hash value is not a float")?;
                 let sum = sum(before, by.as_bytes())?;
                 hash.keep(field.as_bytes(), sum.as_bytes(), now);
                 Ok(sum)

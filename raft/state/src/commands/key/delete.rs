@@ -35,7 +35,7 @@ pub const DELPREFIX: Operation = Operation {
                 args.since(Release::V0_3);
                 true
             }
-            Some(_) => return Err(SYNTAX_ERROR.into()),
+            Some(_) => return Err(SYNTAX_ERROR),
         };
         Ok(Box::new(move |edit| {
             let (keys, more) = edit.keys(&prefix, count, limits::SCAN_VISITS_MAX);

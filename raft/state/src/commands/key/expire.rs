@@ -3,7 +3,7 @@
 use steadfast_codec::types::{Key, LogTime};
 
 use crate::commands::args::{Args, MILLISECOND, Moment, SECOND, echoed};
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Failure, FailureKind, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::Edit;
 use crate::permissions::Category;
@@ -48,7 +48,7 @@ pub const PEXPIREAT: Operation = Operation {
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
 };
 
-const NX_ALONE: &str = "ERR NX and XX, GT or LT options at the same time are not compatible";
+const NX_ALONE: &str = "NX and XX, GT or LT options at the same time are not compatible";
 
 /// A condition on the current deadline. No deadline counts as infinitely late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,14 +82,19 @@ impl Only {
                 "NX" | "XX" => return Err(NX_ALONE.into()),
                 "GT" => only.later = true,
                 "LT" => only.earlier = true,
-                _ => return Err(Failure(format!("ERR Unsupported option {option}").into())),
+                _ => {
+                    return Err(Failure::new(
+                        FailureKind::InvalidArgument,
+                        format!("Unsupported option {option}"),
+                    ));
+                }
             }
         }
         if only.some == Some(false) && (only.later || only.earlier) {
             return Err(NX_ALONE.into());
         }
         if only.later && only.earlier {
-            return Err("ERR GT and LT options at the same time are not compatible".into());
+            return Err("GT and LT options at the same time are not compatible".into());
         }
         Ok(only)
     }

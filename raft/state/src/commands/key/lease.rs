@@ -24,7 +24,7 @@ pub const MISSLEASE: Operation = Operation {
         let key = args.key()?;
         let ms = u64::try_from(args.integer()?).unwrap_or(0);
         if !(1..=limits::LEASE_MS_MAX).contains(&ms) {
-            return Err("ERR a lease lasts between 1 ms and an hour".into());
+            return Err("a lease lasts between 1 ms and an hour".into());
         }
         Ok(Box::new(move |edit| {
             if edit.get(&key).is_some() {

@@ -35,7 +35,7 @@ pub const OBJECT: Operation = Operation {
                     Ok(view.get(&key).map_or(Output::Nil, |_| Output::Integer(1)))
                 }));
             }
-            _idletime_or_freq => return Err("ERR reads are not kept count of".into()),
+            _idletime_or_freq => return Err("reads are not kept count of".into()),
         }
         Ok(Box::new(move |view| {
             let Some(stored) = view.get(&key) else { return Ok(Output::Nil) };
@@ -56,7 +56,7 @@ pub const MEMORY: Operation = Operation {
         let key = args.key()?;
         while let Some(option) = args.option() {
             if option != "SAMPLES" || args.option_integer()? < 0 {
-                return Err(SYNTAX_ERROR.into());
+                return Err(SYNTAX_ERROR);
             }
         }
         Ok(Box::new(move |view| {

@@ -48,11 +48,11 @@ pub const COPY: Operation = Operation {
             match &*option {
                 "REPLACE" => replace = true,
                 "DB" if 0 < args.left() => database(args.bytes()?)?,
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         if from == to {
-            return Err("ERR source and destination objects are the same".into());
+            return Err(Failure::invalid("source and destination objects are the same"));
         }
         Ok(Box::new(move |edit| {
             let copied = (replace || edit.get(&to).is_none()) && copy(edit, &from, &to);
@@ -63,7 +63,7 @@ pub const COPY: Operation = Operation {
 
 fn rename(edit: &mut Edit<'_>, from: &Key, to: &Key, replace: bool) -> Result<bool, Failure> {
     if edit.get(from).is_none() {
-        return Err("ERR no such key".into());
+        return Err("no such key".into());
     }
     if !replace && edit.get(to).is_some() {
         return Ok(false);

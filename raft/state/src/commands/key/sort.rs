@@ -104,7 +104,7 @@ pub fn check_patterns(words: &[Bytes], slot: Slot) -> Result<(), Failure> {
         let slots = [Slot::of_bytes(pattern), Slot::of_bytes(&other.collect::<Vec<_>>())];
         if slots != [slot; 2] {
             let option = String::from_utf8_lossy(&option);
-            return Err(Failure(format!("ERR {option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots.").into()));
+            return Err(format!("{option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots.").into());
         }
     }
     Ok(())
@@ -147,7 +147,7 @@ impl Sort {
                 "BY" if 0 < args.left() => sort.by = Some(args.bytes()?.clone()),
                 "GET" if 0 < args.left() => sort.get.push(args.bytes()?.clone()),
                 "STORE" if may_store && 0 < args.left() => sort.destination = Some(args.key()?),
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         Ok(sort)
@@ -193,7 +193,7 @@ impl Sort {
                 set.range(0..set.len()).map(|it| it.member.to_bytes()).collect()
             }
             Collection::Hash(_) | Collection::Stream(_) | Collection::Bloom(_) => {
-                return Err(WRONG_TYPE.into());
+                return Err(WRONG_TYPE);
             }
         };
         if !any_order {
@@ -225,7 +225,7 @@ fn weigh(
     let number = match &text {
         // As in C, an empty string parses as 0.
         Some(text) if !alpha && !text.is_empty() => {
-            float(text).or(Err("ERR One or more scores can't be converted into double"))?
+            float(text).or(Err("One or more scores can't be converted into double"))?
         }
         _ => 0.0,
     };

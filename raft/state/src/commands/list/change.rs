@@ -17,10 +17,10 @@ pub const LSET: Operation = Operation {
         let (key, at, item) = (args.key()?, args.integer()?, args.value()?);
         Ok(Box::new(move |edit| {
             if edit.find::<List>(&key)?.is_none() {
-                return Err("ERR no such key".into());
+                return Err("no such key".into());
             }
             edit.update(&key, |list: &mut List| {
-                let at = list.place(at).ok_or("ERR index out of range")?;
+                let at = list.place(at).ok_or("index out of range")?;
                 list.replace(at, item.as_bytes());
                 Ok(Output::Done)
             })
@@ -40,7 +40,7 @@ pub const LINSERT: Operation = Operation {
         let behind = match args.option().as_deref() {
             Some("BEFORE") => 0,
             Some("AFTER") => 1,
-            Some(_) => return Err(SYNTAX_ERROR.into()),
+            Some(_) => return Err(SYNTAX_ERROR),
             None => return Err(args.wrong_number()),
         };
         let (pivot, item) = (args.value()?, args.value()?);

@@ -70,7 +70,7 @@ pub const LPOS: Operation = Operation {
         let (mut rank, mut count, mut looked_max) = (1, None, 0);
         while let Some(option) = args.option() {
             if args.left() == 0 {
-                return Err(SYNTAX_ERROR.into());
+                return Err(SYNTAX_ERROR);
             }
             let number = integer(args.bytes()?);
             let positive = |negative: &'static str| -> Result<usize, Failure> {
@@ -79,13 +79,13 @@ pub const LPOS: Operation = Operation {
             };
             match option.as_str() {
                 "RANK" => rank = number.filter(|it| *it != i64::MIN).ok_or(NOT_AN_INTEGER)?,
-                "COUNT" => count = Some(positive("ERR COUNT can't be negative")?),
-                "MAXLEN" => looked_max = positive("ERR MAXLEN can't be negative")?,
-                _ => return Err(SYNTAX_ERROR.into()),
+                "COUNT" => count = Some(positive("COUNT can't be negative")?),
+                "MAXLEN" => looked_max = positive("MAXLEN can't be negative")?,
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         if rank == 0 {
-            return Err("ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list".into());
+            return Err("RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list".into());
         }
         let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
         let all = |max: usize| if max == 0 { usize::MAX } else { max };

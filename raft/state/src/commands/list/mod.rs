@@ -30,7 +30,7 @@ impl End {
         match args.option().as_deref() {
             Some("LEFT") => Ok(Self::Left),
             Some("RIGHT") => Ok(Self::Right),
-            Some(_) => Err(SYNTAX_ERROR.into()),
+            Some(_) => Err(SYNTAX_ERROR),
             None => Err(args.wrong_number()),
         }
     }

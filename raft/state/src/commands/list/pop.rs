@@ -131,10 +131,10 @@ pub fn count(args: &mut Args<'_>) -> Result<usize, Failure> {
         Some("COUNT") if 0 < args.left() => {
             let count = integer(args.bytes()?).and_then(|count| usize::try_from(count).ok());
             let count = count.filter(|count| 0 < *count);
-            let count = count.ok_or("ERR count should be greater than 0")?;
-            if args.left() == 0 { Ok(count) } else { Err(SYNTAX_ERROR.into()) }
+            let count = count.ok_or("count should be greater than 0")?;
+            if args.left() == 0 { Ok(count) } else { Err(SYNTAX_ERROR) }
         }
-        Some(_) => Err(SYNTAX_ERROR.into()),
+        Some(_) => Err(SYNTAX_ERROR),
     }
 }
 
@@ -153,8 +153,8 @@ fn pop(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
 }
 
 fn pop_several(args: &mut Args<'_>) -> Result<Write, Failure> {
-    let none = "ERR numkeys should be greater than 0";
-    let keys = args.counted_keys(none, none.into(), SYNTAX_ERROR)?;
+    let none = "numkeys should be greater than 0";
+    let keys = args.counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
     args.expect_behind(&keys)?;
     let end = End::parse(args)?;
     let count = count(args)?;

@@ -80,9 +80,9 @@ pub const SINTERCARD: Operation = Operation {
     category: Category::Set,
     keys: Keys::COUNTED,
     run: Run::Read(|args| {
-        let too_few = "ERR Number of keys can't be greater than number of args";
-        let none = "ERR numkeys should be greater than 0";
-        let (keys, limit) = (args.counted_keys(none, none.into(), too_few)?, limit(args)?);
+        let too_few = Failure::invalid("Number of keys can't be greater than number of args");
+        let none = "numkeys should be greater than 0";
+        let (keys, limit) = (args.counted_keys(none.into(), none.into(), too_few)?, limit(args)?);
         Ok(Box::new(move |view| {
             let sets = sets(&keys, |key| view.find(key))?;
             Ok(Output::count(common(&sets, view.visits())?.len().min(limit)))
@@ -95,10 +95,10 @@ pub fn limit(args: &mut Args<'_>) -> Result<usize, Failure> {
     let mut limit = 0;
     while let Some(option) = args.option() {
         if option != "LIMIT" || args.left() == 0 {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX_ERROR);
         }
         let parsed = integer(args.bytes()?).and_then(|limit| usize::try_from(limit).ok());
-        limit = parsed.ok_or("ERR LIMIT can't be negative")?;
+        limit = parsed.ok_or("LIMIT can't be negative")?;
     }
     Ok(if limit == 0 { usize::MAX } else { limit })
 }

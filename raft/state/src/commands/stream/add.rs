@@ -7,7 +7,7 @@ use steadfast_codec::limits;
 use super::id::{Id, whole};
 use super::{Head, Stream, fits};
 use crate::commands::args::{Args, SYNTAX_ERROR};
-use crate::commands::{Failure, Keys, Operation, Run, Write, limit};
+use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
@@ -38,10 +38,10 @@ pub const XTRIM: Operation = Operation {
             match option.as_str() {
                 "MAXLEN" | "MINID" if 0 < args.left() => Trim::take(&mut trimming, &option, args)?,
                 "LIMIT" if 0 < args.left() => limit = Some(take_limit(args)?),
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
-        let none = "ERR syntax error, XTRIM must be called with a trimming strategy";
+        let none = Failure::invalid("syntax error, XTRIM must be called with a trimming strategy");
         let trim = Trim::limited(trimming, limit)?.ok_or(none)?;
         Ok(Box::new(move |edit| {
             edit.update(&key, |stream: &mut Stream| Ok(Output::count(trim.of(stream))))
@@ -81,15 +81,15 @@ pub const XSETID: Operation = Operation {
             match option.as_str() {
                 "ENTRIESADDED" if 0 < args.left() => {
                     let count = u64::try_from(args.integer()?);
-                    added = Some(count.or(Err("ERR entries_added must be positive"))?);
+                    added = Some(count.or(Err("entries_added must be positive"))?);
                 }
                 "MAXDELETEDID" if 0 < args.left() => deleted = Some(Id::parse(args.bytes()?, 0)?),
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         if deleted.is_some_and(|deleted| last < deleted) {
             return Err(
-                "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"
+                "The ID specified in XSETID is smaller than the provided max_deleted_entry_id"
                     .into(),
             );
         }
@@ -99,10 +99,10 @@ pub const XSETID: Operation = Operation {
                 let (head, all) = (stream.head(), stream.all());
                 let top = stream.entries(all.end.saturating_sub(1).max(all.start)..all.end).next();
                 if top.is_some_and(|top| last < top.id) {
-                    return Err("ERR The ID specified in XSETID is smaller than the target stream top item".into());
+                    return Err("The ID specified in XSETID is smaller than the target stream top item".into());
                 }
                 if added.is_some_and(|added| added < all.len() as u64) {
-                    return Err("ERR The entries_added specified in XSETID is smaller than the target stream length".into());
+                    return Err("The entries_added specified in XSETID is smaller than the target stream length".into());
                 }
                 let added = added.unwrap_or(head.added);
                 let deleted = deleted.filter(|it| *it != Id::ZERO).unwrap_or(head.deleted);
@@ -114,7 +114,7 @@ pub const XSETID: Operation = Operation {
 };
 
 /// Redis's error for a missing key.
-pub(super) const NO_SUCH_KEY: &str = "ERR no such key";
+pub(super) const NO_SUCH_KEY: &str = "no such key";
 
 /// Entries that approximate trimming removes together: the size of a Redis stream node.
 pub(super) const PIECE: usize = 100;
@@ -172,10 +172,9 @@ impl Trim {
     /// Parses the arguments after `MAXLEN` or `MINID`.
     fn take(trim: &mut Option<Self>, option: &str, args: &mut Args<'_>) -> Result<(), Failure> {
         if trim.is_some() {
-            return Err(
-                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
-                    .into(),
-            );
+            return Err(Failure::invalid(
+                "syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
         }
         let mut word = args.bytes()?;
         let about = word == "~";
@@ -187,9 +186,7 @@ impl Trim {
         } else {
             let count = crate::commands::args::integer(word)
                 .ok_or(crate::commands::args::NOT_AN_INTEGER)?;
-            Retention::Last(
-                usize::try_from(count).or(Err("ERR The MAXLEN argument must be >= 0."))?,
-            )
+            Retention::Last(usize::try_from(count).or(Err("The MAXLEN argument must be >= 0."))?)
         };
         *trim = Some(Self { keeps, about, limit: if about { LIMIT } else { 0 } });
         Ok(())
@@ -198,13 +195,12 @@ impl Trim {
     /// Adds the bound that was given.
     fn limited(trim: Option<Self>, limit: Option<usize>) -> Result<Option<Self>, Failure> {
         match (trim, limit) {
-            (None, Some(1..)) => {
-                Err("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
-                    .into())
-            }
-            (Some(Self { about: false, .. }), Some(_)) => {
-                Err("ERR syntax error, LIMIT cannot be used without the special ~ option".into())
-            }
+            (None, Some(1..)) => Err(Failure::invalid(
+                "syntax error, LIMIT cannot be used without specifying a trimming strategy",
+            )),
+            (Some(Self { about: false, .. }), Some(_)) => Err(Failure::invalid(
+                "syntax error, LIMIT cannot be used without the special ~ option",
+            )),
             (trim, None) => Ok(trim),
             (trim, Some(limit)) => Ok(trim.map(|trim| Self { limit, ..trim })),
         }
@@ -227,7 +223,7 @@ impl Trim {
 }
 
 fn take_limit(args: &mut Args<'_>) -> Result<usize, Failure> {
-    usize::try_from(args.integer()?).or(Err("ERR The LIMIT argument must be >= 0.".into()))
+    usize::try_from(args.integer()?).or(Err("The LIMIT argument must be >= 0.".into()))
 }
 
 fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
@@ -251,7 +247,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
         return Err(args.wrong_number());
     }
     if matches!(wanted, Wanted::This(Id::ZERO)) {
-        return Err("ERR The ID specified in XADD must be greater than 0-0".into());
+        return Err("The ID specified in XADD must be greater than 0-0".into());
     }
     let mut fields = Vec::new();
     while 0 < args.left() {
@@ -259,7 +255,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
     }
     if !fits(&fields) {
         let most = limits::VALUE_BYTES_MAX;
-        return Err(Failure(format!("{} {most} bytes", limit::STREAM_ENTRY).into()));
+        return Err(Failure::limit(format!("an entry has at most {most} bytes")));
     }
     Ok(Box::new(move |edit| {
         if !makes && edit.find::<Stream>(&key)?.is_none() {
@@ -270,7 +266,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
             let last = stream.head().last;
             if last == Id::MAX {
                 return Err(
-                    "ERR The stream has exhausted the last possible ID, unable to add more items"
+                    "The stream has exhausted the last possible ID, unable to add more items"
                         .into(),
                 );
             }
@@ -281,7 +277,7 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
             };
             let id = id.filter(|id| last < *id);
             let id = id.ok_or(
-                "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+                "The ID specified in XADD is equal or smaller than the target stream top item",
             )?;
             stream.add(id, &fields);
             if let Some(trim) = trim {

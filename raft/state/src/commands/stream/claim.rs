@@ -118,7 +118,7 @@ fn pending(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Read, Failure> 
         word = args.bytes().or(Err(SYNTAX_ERROR))?;
     }
     if !(2..=3).contains(&args.left()) {
-        return Err(SYNTAX_ERROR.into());
+        return Err(SYNTAX_ERROR);
     }
     let (end, count) = (args.bytes()?, args.integer()?);
     let (ids, count) = (Id::range(word, end)?, usize::try_from(count).unwrap_or(0));
@@ -219,7 +219,7 @@ fn claim(args: &mut Args<'_>) -> Result<Write, Failure> {
         return Err(args.wrong_number());
     }
     let number = |args: &mut Args<'_>, what: &str| {
-        let why = || Failure(format!("ERR Invalid {what} argument for XCLAIM").into());
+        let why = || Failure::from(format!("Invalid {what} argument for XCLAIM"));
         integer(args.bytes()?).ok_or_else(why)
     };
     let least_idle = u64::try_from(number(args, "min-idle-time")?).unwrap_or(0);
@@ -247,7 +247,7 @@ fn claim(args: &mut Args<'_>) -> Result<Write, Failure> {
             b"LASTID" if 0 < args.left() => last = Some(Id::parse(args.bytes()?, 0)?),
             _ => {
                 let word = String::from_utf8_lossy(word);
-                return Err(Failure(format!("ERR Unrecognized XCLAIM option '{word}'").into()));
+                return Err(format!("Unrecognized XCLAIM option '{word}'").into());
             }
         }
     }
@@ -285,7 +285,7 @@ fn claim(args: &mut Args<'_>) -> Result<Write, Failure> {
 fn claim_next(args: &mut Args<'_>) -> Result<Write, Failure> {
     let (key, name, consumer) = (args.key()?, name(args)?, name(args)?);
     let least_idle = integer(args.bytes()?);
-    let least_idle = least_idle.ok_or("ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let least_idle = least_idle.ok_or("Invalid min-idle-time argument for XAUTOCLAIM")?;
     let least_idle = u64::try_from(least_idle).unwrap_or(0);
     let ids: RangeInclusive<Id> = Id::start(args.bytes()?)?..=Id::MAX;
     let (mut claim, mut count) = (Claim { least_idle, ..Claim::default() }, COUNT);
@@ -295,10 +295,10 @@ fn claim_next(args: &mut Args<'_>) -> Result<Write, Failure> {
                 let asked = integer(args.bytes()?).and_then(|count| usize::try_from(count).ok());
                 count = asked
                     .filter(|count| (1..=COUNT_MAX).contains(count))
-                    .ok_or("ERR COUNT must be > 0")?;
+                    .ok_or("COUNT must be > 0")?;
             }
             "JUSTID" => claim.ids_alone = true,
-            _ => return Err(SYNTAX_ERROR.into()),
+            _ => return Err(SYNTAX_ERROR),
         }
     }
     Ok(Box::new(move |edit| {

@@ -10,7 +10,7 @@ use super::id::{ID_BYTES, Id};
 use super::{CONSUMER, GROUP, Head, PENDING, Stream, TAKEN};
 use crate::commands::args::Args;
 use crate::commands::context::VisitBudget;
-use crate::commands::{Failure, limit};
+use crate::commands::{Failure, FailureKind};
 use crate::keyspace::map::{put_text, text_at};
 use crate::keyspace::sequence::Item;
 
@@ -76,8 +76,8 @@ impl Pending {
 pub(super) fn name(args: &mut Args<'_>) -> Result<Bytes, Failure> {
     let (name, most) = (args.bytes()?.clone(), limits::KEY_BYTES_MAX);
     if most < name.len() {
-        let why = format!("{} {most} bytes", limit::GROUP_NAME);
-        return Err(Failure(why.into()));
+        let why = format!("the name of a group or a consumer has at most {most} bytes");
+        return Err(Failure::limit(why));
     }
     Ok(name)
 }
@@ -85,7 +85,7 @@ pub(super) fn name(args: &mut Args<'_>) -> Result<Bytes, Failure> {
 /// Returns the error for a missing group.
 pub(super) fn no_group(key: &Key, group: &[u8]) -> Failure {
     let (key, group) = (String::from_utf8_lossy(key.as_bytes()), String::from_utf8_lossy(group));
-    Failure(format!("NOGROUP No such key '{key}' or consumer group '{group}'").into())
+    Failure::new(FailureKind::NoGroup, format!("No such key '{key}' or consumer group '{group}'"))
 }
 
 /// Returns the prefix of a record that is keyed by name.

@@ -9,7 +9,8 @@ use crate::commands::Failure;
 use crate::entry::call::Output;
 
 /// Redis's error for an invalid id.
-pub const INVALID: &str = "ERR Invalid stream ID specified as stream command argument";
+pub const INVALID: Failure =
+    Failure::invalid("Invalid stream ID specified as stream command argument");
 
 /// The id of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +36,7 @@ impl Id {
         match (parts.next().flatten(), parts.next()) {
             (Some(ms), None) => Ok(Self::new(ms, number)),
             (Some(ms), Some(Some(number))) => Ok(Self::new(ms, number)),
-            _ => Err(INVALID.into()),
+            _ => Err(INVALID),
         }
     }
 
@@ -51,7 +52,7 @@ impl Id {
             b"+" => Ok(Self::MAX),
             [b'(', rest @ ..] if !rest.is_empty() => {
                 let next = Self::parse(rest, 0)?.next();
-                next.ok_or_else(|| "ERR invalid start ID for the interval".into())
+                next.ok_or_else(|| "invalid start ID for the interval".into())
             }
             _ => Self::parse(text, 0),
         }
@@ -63,7 +64,7 @@ impl Id {
             b"+" => Ok(Self::MAX),
             [b'(', rest @ ..] if !rest.is_empty() => {
                 let before = Self::parse(rest, u64::MAX)?.0.checked_sub(1);
-                before.map(Self).ok_or_else(|| "ERR invalid end ID for the interval".into())
+                before.map(Self).ok_or_else(|| "invalid end ID for the interval".into())
             }
             _ => Self::parse(text, u64::MAX),
         }

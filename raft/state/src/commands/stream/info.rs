@@ -69,7 +69,7 @@ const COUNT: usize = 10;
 
 /// Parses `FULL`, and returns how many entries to list.
 fn full(args: &mut Args<'_>) -> Result<Option<usize>, Failure> {
-    let wrong = "ERR unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.";
+    let wrong = "unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.";
     let words = (args.option(), args.option());
     match (words.0.as_deref(), words.1.as_deref()) {
         (None, _) => Ok(None),

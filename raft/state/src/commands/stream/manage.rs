@@ -7,7 +7,7 @@ use super::Stream;
 use super::group::{Group, name};
 use super::id::Id;
 use crate::commands::args::Args;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Failure, FailureKind, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::collection::Content;
 use crate::permissions::Category;
@@ -64,7 +64,7 @@ pub const XGROUP: Operation = Operation {
 
 /// Fails unless the stream exists.
 fn expect(stream: Option<&Stream>) -> Result<&Stream, Failure> {
-    stream.ok_or_else(|| "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.".into())
+    stream.ok_or_else(|| "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.".into())
 }
 
 fn expect_group(stream: &Stream, key: &Key, name: &[u8]) -> Result<Group, Failure> {
@@ -74,7 +74,10 @@ fn expect_group(stream: &Stream, key: &Key, name: &[u8]) -> Result<Group, Failur
 /// Returns the error for a missing group.
 pub(super) fn no_such_group(key: &Key, name: &[u8]) -> Failure {
     let (key, name) = (String::from_utf8_lossy(key.as_bytes()), String::from_utf8_lossy(name));
-    Failure(format!("NOGROUP No such consumer group '{name}' for key name '{key}'").into())
+    Failure::new(
+        FailureKind::NoGroup,
+        format!("No such consumer group '{name}' for key name '{key}'"),
+    )
 }
 
 fn destroy(key: Key, name: Bytes) -> Write {
@@ -115,15 +118,15 @@ impl Start {
                         -1 => None,
                         read => Some(
                             u64::try_from(read)
-                                .or(Err("ERR value for ENTRIESREAD must be positive or -1"))?,
+                                .or(Err("value for ENTRIESREAD must be positive or -1"))?,
                         ),
                     };
                 }
                 _ => {
                     let why = format!(
-                        "ERR unknown subcommand or wrong number of arguments for '{what}'. Try XGROUP HELP."
+                        "unknown subcommand or wrong number of arguments for '{what}'. Try XGROUP HELP."
                     );
-                    return Err(Failure(why.into()));
+                    return Err(why.into());
                 }
             }
         }
@@ -151,7 +154,7 @@ fn create(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Write, Failure> 
         }
         edit.by("XGROUP-CREATE").update(&key, |stream: &mut Stream| {
             if stream.group(&name).is_some() {
-                return Err("BUSYGROUP Consumer Group name already exists".into());
+                return Err(Failure::custom("BUSYGROUP Consumer Group name already exists"));
             }
             let last = stream.head().last;
             stream.add_group(&name, id.unwrap_or(last), read);

@@ -23,7 +23,7 @@ pub const XLOAD: Operation = Operation {
     run: Run::Write(|args| {
         let (key, items) = (args.key()?, args.values()?);
         if !items.iter().all(|item| is_record(item.as_bytes())) {
-            return Err("ERR an item is no part of a stream, as ITEMS returns them".into());
+            return Err("an item is no part of a stream, as ITEMS returns them".into());
         }
         Ok(Box::new(move |edit| {
             edit.update(&key, |stream: &mut Stream| {

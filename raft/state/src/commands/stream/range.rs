@@ -48,7 +48,7 @@ fn range(args: &mut Args<'_>, reversed: bool) -> Result<Read, Failure> {
     let mut count = None;
     while let Some(option) = args.option() {
         if option != "COUNT" || args.left() == 0 {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX_ERROR);
         }
         count = Some(usize::try_from(args.integer()?).unwrap_or(0));
     }

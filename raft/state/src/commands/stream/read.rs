@@ -53,7 +53,7 @@ pub const XREADGROUP: Operation = Operation {
     keys: Keys::AFTER_STREAMS,
     run: Run::Write(|args| {
         let asked = Asked::parse(args, true)?;
-        let none = "ERR Missing GROUP option for XREADGROUP";
+        let none = "Missing GROUP option for XREADGROUP";
         let (group, consumer) = asked.group.ok_or(none)?;
         let count = asked.count.min(GIVEN_MAX);
         let reader = Reader { group, consumer, acknowledges: asked.noack, count };
@@ -171,27 +171,27 @@ impl Asked {
                 }
                 "BLOCK" if 0 < args.left() => drop(patience_ms(args.bytes()?)?),
                 "GROUP" if 1 < args.left() && !for_group => {
-                    return Err("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.".into());
+                    return Err("The GROUP option is only supported by XREADGROUP. You called XREAD instead.".into());
                 }
                 "GROUP" if 1 < args.left() => group = Some((name(args)?, name(args)?)),
                 "NOACK" if !for_group => {
-                    return Err("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.".into());
+                    return Err("The NOACK option is only supported by XREADGROUP. You called XREAD instead.".into());
                 }
                 "NOACK" => noack = true,
                 "STREAMS" if 0 < args.left() => break,
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         if !args.left().is_multiple_of(2) {
-            return Err("ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.".into());
+            return Err("Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.".into());
         }
         let keys = (0..args.left() / 2).map(|_| args.key()).collect::<Result<Vec<_>, _>>()?;
         let mut after = || {
             match &args.bytes()?[..] {
-            b"$" if for_group => Err("ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.".into()),
+            b"$" if for_group => Err("The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.".into()),
             b"$" => Ok(After::Last),
             b">" if for_group => Ok(After::CallContext),
-            b">" => Err("ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
+            b">" => Err("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.".into()),
             id => Id::parse(id, 0).map(After::This),
         }
         };
@@ -204,8 +204,8 @@ impl Asked {
 /// Parses the blocking timeout in milliseconds. 0 is for ever.
 pub fn patience_ms(text: &[u8]) -> Result<u64, Failure> {
     let ms = crate::commands::args::integer(text);
-    let ms = ms.ok_or("ERR timeout is not an integer or out of range")?;
-    u64::try_from(ms).or(Err("ERR timeout is negative".into()))
+    let ms = ms.ok_or(Failure::invalid("timeout is not an integer or out of range"))?;
+    u64::try_from(ms).or(Err(Failure::invalid("timeout is negative")))
 }
 
 /// The reply's size budget. Long entries shorten the page; the client continues after the last.
@@ -255,8 +255,7 @@ impl Reader {
     fn group(&self, stream: Option<&Stream>, key: &Key) -> Result<Group, Failure> {
         let group = stream.and_then(|stream| stream.group(&self.group));
         group.ok_or_else(|| {
-            let Failure(why) = no_group(key, &self.group);
-            Failure(format!("{why} in XREADGROUP with GROUP option").into())
+            no_group(key, &self.group).followed_by(" in XREADGROUP with GROUP option")
         })
     }
 

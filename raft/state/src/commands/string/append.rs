@@ -33,7 +33,7 @@ pub const SETRANGE: Operation = Operation {
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, offset, part) = (args.key()?, args.integer()?, args.value()?);
-        let start = usize::try_from(offset).map_err(|_negative| "ERR offset is out of range")?;
+        let start = usize::try_from(offset).map_err(|_negative| "offset is out of range")?;
         let end = start.checked_add(part.as_bytes().len()).ok_or(limit::STRING)?;
         Ok(Box::new(move |edit| {
             // An empty write does not extend the value.

@@ -43,7 +43,7 @@ pub const BITFIELD_RO: Operation = Operation {
         let key = args.key()?;
         let steps = steps(args)?;
         if steps.iter().any(|step| !matches!(step.what, What::Get)) {
-            return Err("ERR BITFIELD_RO only supports the GET subcommand".into());
+            return Err("BITFIELD_RO only supports the GET subcommand".into());
         }
         Ok(Box::new(move |view| {
             let value = view.string(&key)?.map_or(&[][..], Plain::value_bytes);
@@ -93,7 +93,7 @@ fn steps(args: &mut Args<'_>) -> Result<Vec<Step>, Failure> {
                     Some("WRAP") => Overflow::Wrap,
                     Some("SAT") => Overflow::Saturate,
                     Some("FAIL") => Overflow::Fail,
-                    _ => return Err("ERR Invalid OVERFLOW type specified".into()),
+                    _ => return Err("Invalid OVERFLOW type specified".into()),
                 };
                 continue;
             }
@@ -104,7 +104,7 @@ fn steps(args: &mut Args<'_>) -> Result<Vec<Step>, Failure> {
             }
             "SET" => What::Set,
             "INCRBY" => What::Add,
-            _ => return Err(SYNTAX_ERROR.into()),
+            _ => return Err(SYNTAX_ERROR),
         };
         args.expect_for_option(3)?;
         let field = Field::parse(args)?;
@@ -115,7 +115,7 @@ fn steps(args: &mut Args<'_>) -> Result<Vec<Step>, Failure> {
 
 impl Field {
     fn parse(args: &mut Args<'_>) -> Result<Self, Failure> {
-        let bad_type = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
+        let bad_type = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
         let (signed, width) = match &args.bytes()?[..] {
             [b'i', width @ ..] => (true, width),
             [b'u', width @ ..] => (false, width),

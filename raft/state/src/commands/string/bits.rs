@@ -7,7 +7,7 @@ use steadfast_codec::types::Key;
 
 use super::{extended, range, replace};
 use crate::commands::args::{Args, SYNTAX_ERROR};
-use crate::commands::{Failure, Keys, Operation, Run, limit};
+use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::View;
 use crate::keyspace::stored::Plain;
@@ -64,7 +64,7 @@ pub const BITCOUNT: Operation = Operation {
     run: Run::Read(|args| {
         let key = args.key()?;
         if args.left() == 1 {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX_ERROR);
         }
         args.expect_at_most(3)?;
         let part = if 0 < args.left() {
@@ -97,7 +97,7 @@ pub const BITPOS: Operation = Operation {
         let wanted = match args.integer()? {
             0 => false,
             1 => true,
-            _ => return Err("ERR The bit argument must be 1 or 0.".into()),
+            _ => return Err("The bit argument must be 1 or 0.".into()),
         };
         args.expect_at_most(3)?;
         let start = if 0 < args.left() { args.integer()? } else { 0 };
@@ -131,13 +131,13 @@ pub const BITOP: Operation = Operation {
             Some("OR") => |a, b| a | b,
             Some("XOR") => |a, b| a ^ b,
             Some("NOT") => |a, _| !a,
-            Some(_) => return Err(SYNTAX_ERROR.into()),
+            Some(_) => return Err(SYNTAX_ERROR),
             None => return Err(args.wrong_number()),
         };
         let is_not = combine(0, 0) != 0;
         let (destination, keys) = (args.key()?, args.keys()?);
         if is_not && 1 < keys.len() {
-            return Err("ERR BITOP NOT must be called with a single source key.".into());
+            return Err("BITOP NOT must be called with a single source key.".into());
         }
         Ok(Box::new(move |edit| {
             let value = |key| Ok(edit.string(key)?.map_or(&[][..], Plain::value_bytes));
@@ -165,15 +165,21 @@ fn offset(args: &mut Args<'_>) -> Result<usize, Failure> {
 /// Checks the offset of a bit. `None`: it is no number.
 pub(super) fn check_offset(offset: Option<usize>) -> Result<usize, Failure> {
     let in_redis = offset.filter(|offset| u32::try_from(*offset).is_ok());
-    let offset = in_redis.ok_or("ERR bit offset is not an integer or out of range")?;
-    if offset / 8 < limits::VALUE_BYTES_MAX { Ok(offset) } else { Err(limit::BIT_OFFSET.into()) }
+    let offset = in_redis.ok_or("bit offset is not an integer or out of range")?;
+    if offset / 8 < limits::VALUE_BYTES_MAX {
+        Ok(offset)
+    } else {
+        Err(Failure::limit(
+            "bit offset is not an integer or out of range: a string has at most 1 MiB",
+        ))
+    }
 }
 
 fn bit(args: &mut Args<'_>) -> Result<bool, Failure> {
     match &args.bytes()?[..] {
         b"0" => Ok(false),
         b"1" => Ok(true),
-        _ => Err("ERR bit is not an integer or out of range".into()),
+        _ => Err("bit is not an integer or out of range".into()),
     }
 }
 
@@ -182,7 +188,7 @@ fn unit(args: &mut Args<'_>) -> Result<usize, Failure> {
     match args.option().as_deref() {
         None | Some("BYTE") => Ok(8),
         Some("BIT") => Ok(1),
-        Some(_) => Err(SYNTAX_ERROR.into()),
+        Some(_) => Err(SYNTAX_ERROR),
     }
 }
 

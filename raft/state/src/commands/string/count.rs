@@ -49,7 +49,7 @@ pub const DECRBY: Operation = Operation {
     keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.integer()?);
-        Ok(add(key, by.checked_neg().ok_or("ERR decrement would overflow")?))
+        Ok(add(key, by.checked_neg().ok_or("decrement would overflow")?))
     }),
 };
 
@@ -78,7 +78,7 @@ fn add(key: Key, by: i64) -> Write {
             None => 0,
             Some(stored) => integer(stored.value_bytes()).ok_or(NOT_AN_INTEGER)?,
         };
-        let sum = before.checked_add(by).ok_or("ERR increment or decrement would overflow")?;
+        let sum = before.checked_add(by).ok_or("increment or decrement would overflow")?;
         replace(edit, &key, sum.to_string().into_bytes())?;
         Ok(Output::Integer(sum))
     })

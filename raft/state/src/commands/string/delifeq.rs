@@ -36,7 +36,7 @@ mod tests {
             ("EXISTS lock", Output::Integer(0)),
             ("DELIFEQ lock ann", Output::Integer(0)),
             ("SADD set ann", Output::Integer(1)),
-            ("DELIFEQ set ann", Output::Failed(WRONG_TYPE.to_owned())),
+            ("DELIFEQ set ann", Output::Failed(WRONG_TYPE)),
             ("EXISTS set", Output::Integer(1)),
         ] {
             let mut words = command.split(' ');

@@ -5,7 +5,7 @@ use steadfast_codec::limits;
 
 use super::range;
 use crate::commands::args::Args;
-use crate::commands::{Failure, Keys, Operation, Read, Run, limit};
+use crate::commands::{Failure, Keys, Operation, Read, Run};
 use crate::entry::call::Output;
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;
@@ -79,7 +79,9 @@ pub const MGET: Operation = Operation {
                 let value = view.get(key).and_then(Stored::plain);
                 let value: Option<Bytes> = value.map(|it| it.value().into_bytes());
                 let len = value.as_ref().map_or(0, Bytes::len);
-                room = room.checked_sub(len).ok_or(limit::VALUES)?;
+                room = room
+                    .checked_sub(len)
+                    .ok_or_else(|| Failure::limit("the values are too large together"))?;
                 Ok(value.map_or(Output::Nil, Output::Bytes))
             });
             Ok(Output::List(values.collect::<Result<_, Failure>>()?))

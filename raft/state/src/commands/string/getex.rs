@@ -21,7 +21,7 @@ pub const GETEX: Operation = Operation {
             Some(option @ ("EX" | "PX" | "EXAT" | "PXAT")) => {
                 Some(Some(args.option_moment(option)?))
             }
-            Some(_) => return Err(SYNTAX_ERROR.into()),
+            Some(_) => return Err(SYNTAX_ERROR),
         };
         args.expect_at_most(0)?;
         Ok(Box::new(move |edit| {

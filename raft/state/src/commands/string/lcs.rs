@@ -1,7 +1,7 @@
 //! `LCS`: the longest common subsequence of two values.
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::{Failure, Keys, Operation, Run, limit};
+use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::stored::Plain;
 use crate::permissions::Category;
@@ -25,19 +25,21 @@ pub const LCS: Operation = Operation {
                 "IDX" => places = true,
                 "MINMATCHLEN" => shortest = usize::try_from(args.option_integer()?).unwrap_or(0),
                 "WITHMATCHLEN" => with_len = true,
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         if len_alone && places {
-            return Err("ERR If you want both the length and indexes, please just use IDX.".into());
+            return Err("If you want both the length and indexes, please just use IDX.".into());
         }
         Ok(Box::new(move |view| {
-            let not_strings = "ERR The specified keys must contain string values";
+            let not_strings = "The specified keys must contain string values";
             let value = |key| view.string(key).map_err(|_wrong_type| Failure::from(not_strings));
             let (a, b) = (value(&a)?, value(&b)?);
             let [a, b] = [a, b].map(|it| it.map_or(&[][..], Plain::value_bytes));
             if PAIRS_MAX < (a.len() + 1) * (b.len() + 1) {
-                return Err(limit::LCS.into());
+                return Err(Failure::limit(
+                    "Insufficient memory, the two values are too long for LCS",
+                ));
             }
             let common = Common::of(a, b);
             Ok(if places {

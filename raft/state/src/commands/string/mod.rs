@@ -33,7 +33,7 @@ fn replace(edit: &mut Edit<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure
 /// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
 fn extended(edit: &Edit<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
     if limits::VALUE_BYTES_MAX < len {
-        return Err(limit::STRING.into());
+        return Err(limit::STRING);
     }
     let mut bytes = edit.string(key)?.map(|it| it.value_bytes().to_vec()).unwrap_or_default();
     if bytes.len() < len {

@@ -136,7 +136,7 @@ impl Options {
                 "EX" | "PX" | "EXAT" | "PXAT" if !has_life => {
                     options.expires = Some(args.option_moment(&option)?);
                 }
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         Ok(options)

@@ -98,13 +98,13 @@ fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
         }
     };
     if args.left().is_multiple_of(2) {
-        return Err(SYNTAX_ERROR.into());
+        return Err(SYNTAX_ERROR);
     }
     if only.greater && only.less || only.exists == Some(false) && (only.greater || only.less) {
-        return Err("ERR GT, LT, and/or NX options at the same time are not compatible".into());
+        return Err("GT, LT, and/or NX options at the same time are not compatible".into());
     }
     if adds && 1 < args.left() {
-        return Err("ERR INCR option supports a single increment-element pair".into());
+        return Err("INCR option supports a single increment-element pair".into());
     }
     let mut members = vec![(float(first.as_bytes())?, args.value()?)];
     while 0 < args.left() {
@@ -142,7 +142,7 @@ pub(super) fn write(
     })
 }
 
-const XX_AND_NX: &str = "ERR XX and NX options at the same time are not compatible";
+const XX_AND_NX: &str = "XX and NX options at the same time are not compatible";
 
 fn add_to(set: &mut SortedSet, by: f64, member: &Value, only: Only) -> Result<Output, Failure> {
     let before = set.score(member.as_bytes());
@@ -156,5 +156,5 @@ fn add_to(set: &mut SortedSet, by: f64, member: &Value, only: Only) -> Result<Ou
 
 fn sum(before: Option<f64>, by: f64) -> Result<f64, Failure> {
     let sum = before.unwrap_or(0.0) + by;
-    if sum.is_nan() { Err("ERR resulting score is not a number (NaN)".into()) } else { Ok(sum) }
+    if sum.is_nan() { Err("resulting score is not a number (NaN)".into()) } else { Ok(sum) }
 }

@@ -23,7 +23,7 @@ pub fn score(text: &[u8]) -> Result<Bound<f64>, Failure> {
     };
     // Redis is lenient here: it skips leading spaces, takes nothing for 0, and lets numbers overflow.
     let at = if text.is_empty() { Some(0.0) } else { nearest(text.trim_ascii_start()) };
-    let at = at.ok_or("ERR min or max is not a float")?;
+    let at = at.ok_or(Failure::invalid("min or max is not a float"))?;
     Ok(Bound { at, is_included })
 }
 
@@ -46,7 +46,7 @@ pub fn name(text: &[u8]) -> Result<Name, Failure> {
         b"+" => Ok(Name::Last),
         [b'[', rest @ ..] => Ok(at(rest, true)),
         [b'(', rest @ ..] => Ok(at(rest, false)),
-        _ => Err("ERR min or max not valid string range item".into()),
+        _ => Err(Failure::invalid("min or max not valid string range item")),
     }
 }
 

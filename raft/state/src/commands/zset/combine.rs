@@ -95,8 +95,8 @@ pub const ZINTERCARD: Operation = Operation {
 };
 
 fn keys(args: &mut Args<'_>) -> Result<Vec<Key>, Failure> {
-    let none = format!("ERR at least 1 input key is needed for '{}' command", args.name());
-    args.counted_keys(NOT_AN_INTEGER, Failure(none.into()), SYNTAX_ERROR)
+    let none = format!("at least 1 input key is needed for '{}' command", args.name());
+    args.counted_keys(NOT_AN_INTEGER, Failure::from(none), SYNTAX_ERROR)
 }
 
 /// Which members are wanted.
@@ -132,7 +132,7 @@ impl Asked {
                 "WEIGHTS" if how != How::First && asked.keys.len() <= args.left() => {
                     for (_, weight) in &mut asked.keys {
                         let parsed = float(args.bytes()?);
-                        *weight = parsed.map_err(|_no_number| "ERR weight value is not a float")?;
+                        *weight = parsed.map_err(|_no_number| "weight value is not a float")?;
                     }
                 }
                 "AGGREGATE" if how != How::First => {
@@ -140,10 +140,10 @@ impl Asked {
                         Some("SUM") => |a, b| a + b,
                         Some("MIN") => f64::min,
                         Some("MAX") => f64::max,
-                        _ => return Err(SYNTAX_ERROR.into()),
+                        _ => return Err(SYNTAX_ERROR),
                     }
                 }
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         Ok(asked)
@@ -213,7 +213,7 @@ impl<'a> Source<'a> {
             Some(stored) => match (SortedSet::of(stored), Set::of(stored)) {
                 (Some(set), _) => (Some(set.by_name()), true),
                 (None, Some(set)) => (Some(&**set), false),
-                (None, None) => return Err(WRONG_TYPE.into()),
+                (None, None) => return Err(WRONG_TYPE),
             },
         };
         Ok(Self { members, has_scores, weight })

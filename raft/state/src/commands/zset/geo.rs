@@ -46,13 +46,13 @@ pub const GEOADD: Operation = Operation {
             match word.to_ascii_uppercase().as_slice() {
                 b"NX" if only.exists != Some(true) => only.exists = Some(false),
                 b"XX" if only.exists != Some(false) => only.exists = Some(true),
-                b"NX" | b"XX" => return Err(SYNTAX_ERROR.into()),
+                b"NX" | b"XX" => return Err(SYNTAX_ERROR),
                 b"CH" => changes_count = true,
                 _ => break word,
             }
         };
         if args.left() % 3 != 2 {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX_ERROR);
         }
         let mut members = vec![(Place::parse(first, args.bytes()?)?.score(), args.value()?)];
         while 0 < args.left() {
@@ -94,7 +94,7 @@ pub const GEODIST: Operation = Operation {
         let (key, one, other) = (args.key()?, args.value()?, args.value()?);
         let unit = if args.left() == 0 { 1.0 } else { unit(args)? };
         if 0 < args.left() {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX_ERROR);
         }
         Ok(Box::new(move |view| {
             let Some(set) = view.find::<SortedSet>(&key)? else { return Ok(Output::Nil) };
@@ -136,7 +136,10 @@ pub const GEOSEARCHSTORE: Operation = Operation {
         let (destination, source) = (args.key()?, args.key()?);
         let search = Search::parse(args, None, None)?;
         if search.with.distance || search.with.hash || search.with.place {
-            return Err("ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options".into());
+            return Err(
+                "GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
+                    .into(),
+            );
         }
         Ok(Box::new(move |stage| {
             let view = stage.view();
@@ -238,8 +241,8 @@ impl Place {
         if is_within(LONGITUDES, longitude) && is_within(LATITUDES, latitude) {
             return Ok(Self { longitude, latitude });
         }
-        let why = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
-        Err(Failure(why.into()))
+        let why = format!("invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
+        Err(why.into())
     }
 
     /// Returns the middle of the smallest cell with this score.
@@ -325,7 +328,7 @@ fn unit(args: &mut Args<'_>) -> Result<f64, Failure> {
         Some("KM") => Ok(1_000.0),
         Some("FT") => Ok(0.3048),
         Some("MI") => Ok(1_609.34),
-        Some(_) => Err("ERR unsupported unit provided. please use M, KM, FT, MI".into()),
+        Some(_) => Err("unsupported unit provided. please use M, KM, FT, MI".into()),
         None => Err(args.wrong_number()),
     }
 }
@@ -361,9 +364,9 @@ enum Area {
 impl Area {
     /// Takes a circle, and returns it with the metres of its unit.
     fn circle(args: &mut Args<'_>) -> Result<(Self, f64), Failure> {
-        let radius = float(args.bytes()?).or(Err("ERR need numeric radius"))?;
+        let radius = float(args.bytes()?).or(Err("need numeric radius"))?;
         if radius < 0.0 {
-            return Err("ERR radius cannot be negative".into());
+            return Err("radius cannot be negative".into());
         }
         let unit = unit(args)?;
         Ok((Self::Circle { radius: radius * unit }, unit))
@@ -371,10 +374,10 @@ impl Area {
 
     /// Does the same with a rectangle.
     fn rectangle(args: &mut Args<'_>) -> Result<(Self, f64), Failure> {
-        let width = float(args.bytes()?).or(Err("ERR need numeric width"))?;
-        let height = float(args.bytes()?).or(Err("ERR need numeric height"))?;
+        let width = float(args.bytes()?).or(Err("need numeric width"))?;
+        let height = float(args.bytes()?).or(Err("need numeric height"))?;
         if width < 0.0 || height < 0.0 {
-            return Err("ERR height or width cannot be negative".into());
+            return Err("height or width cannot be negative".into());
         }
         let unit = unit(args)?;
         Ok((Self::Rectangle { width: width * unit, height: height * unit }, unit))
@@ -486,7 +489,7 @@ impl Search {
                 "ANY" => any = true,
                 "COUNT" if 0 < args.left() => {
                     let number = usize::try_from(args.integer()?).ok().filter(|it| 0 < *it);
-                    count = Some(number.ok_or("ERR COUNT must be > 0")?);
+                    count = Some(number.ok_or("COUNT must be > 0")?);
                 }
                 "FROMMEMBER" if is_search && centre.is_none() && 0 < args.left() => {
                     centre = Some(Centre::Member(args.value()?));
@@ -502,17 +505,16 @@ impl Search {
                 }
                 "STOREDIST" if stores => stores_distance = true,
                 "STORE" | "STOREDIST" if !is_search => {
-                    return Err("ERR STORE is not there: use GEOSEARCHSTORE".into());
+                    return Err("STORE is not there: use GEOSEARCHSTORE".into());
                 }
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
-        let one_of =
-            |these| Failure(format!("ERR exactly one of {these} for {}", args.name()).into());
+        let one_of = |these| Failure::from(format!("exactly one of {these} for {}", args.name()));
         let centre = centre.ok_or_else(|| one_of("FROMMEMBER or FROMLONLAT can be specified"))?;
         let (area, unit) = area.ok_or_else(|| one_of("BYRADIUS and BYBOX can be specified"))?;
         if any && count.is_none() {
-            return Err("ERR the ANY argument requires COUNT argument".into());
+            return Err("the ANY argument requires COUNT argument".into());
         }
         Ok(Self { centre, area, unit, descending, count, any, with, stores_distance })
     }
@@ -534,7 +536,7 @@ impl Search {
             Centre::Member(member) => set
                 .score(member.as_bytes())
                 .map(Place::of)
-                .ok_or("ERR could not decode requested zset member")?,
+                .ok_or("could not decode requested zset member")?,
         };
         let mut found = self.find(set, centre, view)?;
         // With a count, the nearest places are meant.

@@ -101,13 +101,13 @@ fn pop(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
 }
 
 fn pop_several(args: &mut Args<'_>) -> Result<Write, Failure> {
-    let none = "ERR numkeys should be greater than 0";
-    let keys = args.counted_keys(none, none.into(), SYNTAX_ERROR)?;
+    let none = "numkeys should be greater than 0";
+    let keys = args.counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
     args.expect_behind(&keys)?;
     let end = match args.option().as_deref() {
         Some("MIN") => End::Min,
         Some("MAX") => End::Max,
-        _ => return Err(SYNTAX_ERROR.into()),
+        _ => return Err(SYNTAX_ERROR),
     };
     let count = crate::commands::list::pop::count(args)?;
     Ok(Box::new(move |edit| {

@@ -33,7 +33,7 @@ pub const ZRANGESTORE: Operation = Operation {
         let (destination, source) = (args.key()?, args.key()?);
         let range = Asked::parse(args, Form::Any)?;
         if range.with_scores {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX_ERROR);
         }
         Ok(Box::new(move |edit| {
             let mut copy = SortedSet::default();
@@ -201,7 +201,7 @@ impl Asked {
                 "REV" if is_any => reversed = true,
                 "BYSCORE" if is_any => form = Form::Scores { reversed },
                 "BYLEX" if is_any => form = Form::Names { reversed },
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         let reversed = reversed
@@ -210,12 +210,14 @@ impl Asked {
                 Form::Ranks | Form::Scores { reversed: true } | Form::Names { reversed: true }
             );
         if limit.is_some() && matches!(form, Form::Any | Form::Ranks) {
-            return Err("ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX".into());
+            return Err(Failure::invalid(
+                "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+            ));
         }
         if with_scores && matches!(form, Form::Names { .. }) {
-            return Err(
-                "ERR syntax error, WITHSCORES not supported in combination with BYLEX".into()
-            );
+            return Err(Failure::invalid(
+                "syntax error, WITHSCORES not supported in combination with BYLEX",
+            ));
         }
         let (min, max) = if reversed { (second, first) } else { (first, second) };
         let ends = match form {

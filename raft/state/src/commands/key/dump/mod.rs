@@ -41,7 +41,7 @@ const VERSION: u16 = 9;
 const VERSION_MAX: u16 = 12;
 const FOOTER_BYTES: usize = 10;
 const CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
-const BAD_FORMAT: &str = limit::PAYLOAD;
+const BAD_FORMAT: Failure = limit::PAYLOAD;
 
 const STRING: u8 = 0;
 const LIST: u8 = 1;
@@ -93,22 +93,23 @@ pub const RESTORE: Operation = Operation {
                 // Hints for eviction; ignored here.
                 "IDLETIME" => {
                     let seconds = u64::try_from(args.option_integer()?);
-                    seconds.or(Err("ERR Invalid IDLETIME value, must be >= 0"))?;
+                    seconds.or(Err(Failure::invalid("Invalid IDLETIME value, must be >= 0")))?;
                 }
                 "FREQ" => {
                     let frequency = u8::try_from(args.option_integer()?);
-                    frequency.or(Err("ERR Invalid FREQ value, must be >= 0 and <= 255"))?;
+                    frequency
+                        .or(Err(Failure::invalid("Invalid FREQ value, must be >= 0 and <= 255")))?;
                 }
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX_ERROR),
             }
         }
         if moment.ms() < 0 {
-            return Err("ERR Invalid TTL value, must be >= 0".into());
+            return Err("Invalid TTL value, must be >= 0".into());
         }
         let content = restored(&serialized)?;
         Ok(Box::new(move |edit| {
             if !replace && edit.get(&key).is_some() {
-                return Err("BUSYKEY Target key name already exists.".into());
+                return Err(Failure::custom("BUSYKEY Target key name already exists."));
             }
             let moment = if absolute { Moment::At(moment.ms()) } else { moment };
             let deadline: Option<LogTime> = (moment.ms() != 0).then(|| moment.after(edit.now()));
@@ -214,17 +215,17 @@ fn restored(serialized: &[u8]) -> Result<Content, Failure> {
     let version = footer.get_u16_le();
     let covered = &serialized[..serialized.len() - 8];
     if VERSION_MAX < version || footer.get_u64_le() != CRC64.checksum(covered) {
-        return Err("ERR DUMP payload version or checksum are wrong".into());
+        return Err("DUMP payload version or checksum are wrong".into());
     }
     let kind = payload.try_get_u8().map_err(|_empty| BAD_FORMAT)?;
     let content = if kind == STRING {
         let bytes = string(&mut payload).ok_or(BAD_FORMAT)?;
         let value = Value::try_from(Bytes::from(bytes));
-        Content::Value(value.map_err(|error| Failure(format!("ERR {error}").into()))?)
+        Content::Value(value?)
     } else {
         Content::Collection(collection(kind, &mut payload).ok_or(BAD_FORMAT)?)
     };
-    if payload.is_empty() { Ok(content) } else { Err(BAD_FORMAT.into()) }
+    if payload.is_empty() { Ok(content) } else { Err(BAD_FORMAT) }
 }
 
 /// Parses a collection from the front of `input`. It has at least one item, and no duplicates.

@@ -182,7 +182,7 @@ fn round_trip(collection: Collection) -> Result<Content, Failure> {
 #[test]
 fn items_longer_than_a_value_are_refused() {
     let long = list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
-    assert_eq!(round_trip(long).err(), Some(BAD_FORMAT.into()));
+    assert_eq!(round_trip(long).err(), Some(BAD_FORMAT));
 }
 
 #[test]

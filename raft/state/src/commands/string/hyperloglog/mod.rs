@@ -4,7 +4,7 @@ use steadfast_codec::types::Key;
 
 use self::sketch::Sketch;
 use super::replace;
-use crate::commands::{Failure, Keys, Operation, Run, limit};
+use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::View;
 use crate::permissions::Category;
@@ -76,7 +76,7 @@ fn find(view: &View<'_>, key: &Key) -> Result<Option<Sketch>, Failure> {
 /// Returns the union of the sketches under `keys`. A missing key counts as empty.
 fn union(view: &View<'_>, keys: &[Key]) -> Result<Sketch, Failure> {
     if UNION_KEYS_MAX < keys.len() {
-        return Err(Failure(format!("{} {UNION_KEYS_MAX} keys", limit::UNION).into()));
+        return Err(Failure::limit(format!("a union takes at most {UNION_KEYS_MAX} keys")));
     }
     let mut union = find(view, &keys[0])?.unwrap_or_default();
     for key in &keys[1..] {

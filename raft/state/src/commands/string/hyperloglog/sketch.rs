@@ -15,7 +15,7 @@
 
 use std::f64::consts::LN_2;
 
-use crate::commands::Failure;
+use crate::commands::{Failure, FailureKind};
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
@@ -35,8 +35,9 @@ const SPARSE_BYTES_MAX: usize = 3_000;
 const SPARSE_RANK_MAX: u8 = 32;
 const SPARSE_RUN_MAX: usize = 4;
 
-const NOT_A_SKETCH: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
-const CORRUPTED: &str = "INVALIDOBJ Corrupted HLL object detected";
+const NOT_A_SKETCH: Failure =
+    Failure::fixed(FailureKind::WrongType, "Key is not a valid HyperLogLog string value.");
+const CORRUPTED: Failure = Failure::custom("INVALIDOBJ Corrupted HLL object detected");
 
 /// A HyperLogLog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +60,7 @@ impl Sketch {
         match header.strip_prefix(b"HYLL") {
             Some([DENSE, ..]) if body.len() == DENSE_BYTES => Ok(Self::Dense(body.to_vec())),
             Some([SPARSE, ..]) => Ok(Self::Sparse(decode_runs(body).ok_or(CORRUPTED)?)),
-            _ => Err(NOT_A_SKETCH.into()),
+            _ => Err(NOT_A_SKETCH),
         }
     }
 

@@ -1,0 +1,232 @@
+//! Why a command failed.
+//!
+//! Code decides by the [`FailureKind`]; the message is for people. Replies and frames carry both as one text, a Redis
+//! error, which [`Failure::parse`] alone takes apart again.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use steadfast_codec::types::{KeyError, ValueTooLong};
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident = $prefix:literal,)*) => {
+        /// What kind of error a [`Failure`] is.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum FailureKind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        /// In the order of the variants. A text has the first kind whose prefix it starts with.
+        const PREFIXES: &[(FailureKind, &str)] = &[$((FailureKind::$kind, $prefix),)*];
+    };
+}
+
+kinds! {
+    /// Nothing tells it from others but its message.
+    Generic = "ERR ",
+    /// The key holds another type.
+    WrongType = "WRONGTYPE ",
+    /// A stream or its consumer group is missing.
+    NoGroup = "NOGROUP ",
+    /// The user lacks a permission.
+    NoPermission = "NOPERM ",
+    /// The keys are in several slots.
+    CrossSlot = "CROSSSLOT ",
+    /// Memory or a quota is used up. It is a limit: Redis decides that before a transaction or script writes.
+    OutOfMemory = "OOM command not allowed: ",
+    /// A limit undid the whole transaction.
+    RolledBack = "EXECABORT Transaction discarded, nothing was changed: ",
+    /// The transaction did not run.
+    Discarded = "EXECABORT ",
+    /// The write may or may not have been applied. No other kind leaves that open.
+    OutcomeUnknown = "UNKNOWN ",
+    /// The shard cannot serve it now.
+    TryAgain = "TRYAGAIN ",
+    /// The shard has no leader, or there is no cluster.
+    ClusterDown = "CLUSTERDOWN ",
+    /// The node is not ready yet.
+    Loading = "LOADING ",
+    /// Its message begins with its own code, which only clients act on, such as `NOSCRIPT` or one of a script.
+    Custom = "",
+
+    // No text is parsed as one of these: only the node that raises them acts on them, and no script can forge them.
+    /// An option is unknown, or conflicts with another.
+    Syntax = "ERR ",
+    /// There is no such subcommand.
+    UnknownSubcommand = "ERR ",
+    /// There are too few arguments, or too many.
+    WrongArity = "ERR ",
+    /// An argument that Redis rejects too, but not before the command runs.
+    InvalidArgument = "ERR ",
+    /// A limit that Redis does not have.
+    Limit = "ERR ",
+    /// The limit on the items that one command visits.
+    TooManyVisits = "ERR ",
+    /// The limit on the time of one script.
+    ScriptTimeout = "ERR ",
+    /// The limit on the time of the scripts before it.
+    Busy = "BUSY ",
+    /// A script needs more than a brief run. Clients never see it.
+    Slow = "SLOW ",
+}
+
+impl FailureKind {
+    /// Returns what precedes the message in its text.
+    pub fn prefix(self) -> &'static str {
+        PREFIXES[self as usize].1
+    }
+
+    /// Whether it undoes its whole transaction or script.
+    ///
+    /// Redis lets a transaction go on after an error, and a script catch one. Programs expect that of their own
+    /// mistakes, but not of commands that work in Redis: `LRANGE` and `DEL` in one transaction must not delete what was
+    /// not returned.
+    pub fn is_limit(self) -> bool {
+        use FailureKind::{Busy, Limit, OutOfMemory, ScriptTimeout, TooManyVisits};
+        matches!(self, Limit | TooManyVisits | ScriptTimeout | Busy | OutOfMemory)
+    }
+}
+
+/// Why a command failed. A bare message converts into a [`FailureKind::Generic`] one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    kind: FailureKind,
+    message: Cow<'static, str>,
+}
+
+impl Failure {
+    /// Makes one. The message leaves out the kind's prefix.
+    pub fn new(kind: FailureKind, message: impl Into<Cow<'static, str>>) -> Self {
+        Self { kind, message: message.into() }
+    }
+
+    /// Makes a constant.
+    pub const fn fixed(kind: FailureKind, message: &'static str) -> Self {
+        Self { kind, message: Cow::Borrowed(message) }
+    }
+
+    /// Makes a [`FailureKind::InvalidArgument`].
+    pub const fn invalid(message: &'static str) -> Self {
+        Self::fixed(FailureKind::InvalidArgument, message)
+    }
+
+    /// Makes a [`FailureKind::Limit`].
+    pub fn limit(message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(FailureKind::Limit, message)
+    }
+
+    /// Makes a [`FailureKind::Custom`].
+    pub const fn custom(code_and_message: &'static str) -> Self {
+        Self::fixed(FailureKind::Custom, code_and_message)
+    }
+
+    /// Gives a kind to an error that arrives as text: from a peer, or from Lua. It displays as the same text.
+    pub fn parse(text: &str) -> Self {
+        let split =
+            |(kind, prefix): &(FailureKind, &str)| Some((*kind, text.strip_prefix(prefix)?));
+        let (kind, message) = PREFIXES.iter().find_map(split).expect("one prefix is empty");
+        Self::new(kind, message.to_owned())
+    }
+
+    /// Returns its kind.
+    pub fn kind(&self) -> FailureKind {
+        self.kind
+    }
+
+    /// Returns its text without the kind's prefix.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns the length of its text.
+    pub fn bytes(&self) -> usize {
+        self.kind.prefix().len() + self.message.len()
+    }
+
+    /// Returns it with more words at the end.
+    pub fn followed_by(self, more: &str) -> Self {
+        Self::new(self.kind, self.message.into_owned() + more)
+    }
+
+    /// Returns the error of the transaction that this limit undoes.
+    pub fn to_rolled_back(&self) -> Self {
+        let is_plain = self.kind.prefix() == FailureKind::Generic.prefix();
+        let cause = if is_plain { self.message.clone() } else { self.to_string().into() };
+        Self::new(FailureKind::RolledBack, cause)
+    }
+
+    /// Returns the limit that caused this [`FailureKind::RolledBack`].
+    pub fn into_cause(self) -> Self {
+        let cause = Self::parse(&self.message);
+        if cause.kind == FailureKind::OutOfMemory { cause } else { Self::limit(self.message) }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.kind.prefix(), self.message)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+impl From<&'static str> for Failure {
+    fn from(message: &'static str) -> Self {
+        Self::new(FailureKind::Generic, message)
+    }
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Self {
+        Self::new(FailureKind::Generic, message)
+    }
+}
+
+impl From<KeyError> for Failure {
+    fn from(error: KeyError) -> Self {
+        Self::limit(error.to_string())
+    }
+}
+
+impl From<ValueTooLong> for Failure {
+    fn from(error: ValueTooLong) -> Self {
+        Self::limit(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_is_displayed_as_it_was_parsed() {
+        let known = PREFIXES.iter().map(|(_, prefix)| format!("{prefix}why"));
+        for text in known.chain(["", "ERR", "MY own", "OOM other"].map(str::to_owned)) {
+            let failure = Failure::parse(&text);
+            assert_eq!((failure.bytes(), failure.to_string()), (text.len(), text));
+        }
+    }
+
+    #[test]
+    fn kinds_that_other_nodes_act_on_survive_their_text() {
+        let shared = PREFIXES.iter().take_while(|(kind, _)| *kind != FailureKind::Custom);
+        for (kind, _) in shared {
+            let failure = Failure::new(*kind, "why");
+            assert_eq!(Failure::parse(&failure.to_string()), failure);
+        }
+        assert_eq!(Failure::parse("SLOW down").kind(), FailureKind::Custom);
+    }
+
+    #[test]
+    fn rolled_back_transaction_names_its_cause() {
+        let start = "EXECABORT Transaction discarded, nothing was changed:";
+        let full = Failure::new(FailureKind::OutOfMemory, "full");
+        for (cause, end) in
+            [(Failure::limit("long"), "long"), (full, "OOM command not allowed: full")]
+        {
+            let text = cause.to_rolled_back().to_string();
+            assert_eq!(text, format!("{start} {end}"));
+            assert_eq!(Failure::parse(&text).into_cause(), cause);
+        }
+    }
+}
