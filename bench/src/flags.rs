@@ -91,7 +91,7 @@ pub(crate) struct Flags {
     reads: f64,
 
     /// Number of keys
-    #[arg(long, value_name = "COUNT", default_value = "100,000", value_parser = units::keys)]
+    #[arg(long, value_name = "COUNT", default_value = "100,000", value_parser = crate::keys::parse_count)]
     keys: u64,
 
     /// Pick keys from a Zipf distribution with this exponent, such as 0.99

@@ -39,11 +39,11 @@ const WARM_UP: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Flags {
     /// Final number of keys
-    #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = units::keys)]
+    #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = crate::keys::parse_count)]
     keys: u64,
 
     /// Keys added per step
-    #[arg(long, value_name = "COUNT", default_value = "1,000,000", value_parser = units::keys)]
+    #[arg(long, value_name = "COUNT", default_value = "1,000,000", value_parser = crate::keys::parse_count)]
     step: u64,
 
     /// Value size in bytes

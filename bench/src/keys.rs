@@ -2,11 +2,14 @@
 //!
 //! A key is `bench:` and ten digits, sixteen bytes in all.
 
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU8, Ordering};
+
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use steadfast_cli::api::slot;
 
-use crate::target::Leaders;
+use crate::units::{self, grouped};
 
 /// What every key begins with.
 pub(crate) const PREFIX: &str = "bench:";
@@ -38,6 +41,38 @@ pub(crate) fn slot(digits: &Digits) -> u16 {
     name[..PREFIX.len()].copy_from_slice(PREFIX.as_bytes());
     name[PREFIX.len()..].copy_from_slice(digits);
     slot::of(&name)
+}
+
+pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
+    let is_good = |count: &u64| (1..=COUNT_MAX).contains(count);
+    let bound = || format!("it must be 1 to {}", grouped(COUNT_MAX));
+    units::number(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
+}
+
+/// For each slot the number of the server that leads it. Changes while it is used.
+#[derive(Debug)]
+pub(crate) struct Leaders(Box<[AtomicU8]>);
+
+impl Leaders {
+    pub(crate) fn new() -> Self {
+        Self((0..slot::COUNT).map(|_| AtomicU8::new(0)).collect())
+    }
+
+    /// Returns who leads a key.
+    pub(crate) fn of(&self, digits: &Digits) -> usize {
+        self.0[usize::from(slot(digits))].load(Ordering::Relaxed).into()
+    }
+
+    /// Records who leads these slots.
+    pub(crate) fn set(&self, slots: RangeInclusive<u16>, server: usize) {
+        // Nobody names more servers than this on a command line.
+        let server = u8::try_from(server).unwrap_or(u8::MAX);
+        for slot in slots {
+            if let Some(leader) = self.0.get(usize::from(slot)) {
+                leader.store(server, Ordering::Relaxed);
+            }
+        }
+    }
 }
 
 /// Draws the keys to ask for.
@@ -194,7 +229,7 @@ impl Zipf {
             let x = self.inverse(area);
             let rank = x.round().clamp(1.0, self.count as f64);
             if rank - x <= self.sure || self.integral(rank + 0.5) - self.curve(rank) <= area {
-                return crate::units::whole(rank);
+                return units::whole(rank);
             }
         }
     }

@@ -6,7 +6,6 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use rustls::pki_types::ServerName;
@@ -17,7 +16,7 @@ use steadfast_cli::api::slot;
 use steadfast_cli::client::tls::Tls;
 
 use crate::error::BenchError;
-use crate::keys::{self, Digits};
+use crate::keys::{self, Leaders};
 use crate::units;
 use crate::wire::http::{self, OTHER_VALUE};
 use crate::wire::redis::{self, Reply};
@@ -53,32 +52,6 @@ pub(crate) struct Target {
     pub(crate) endpoints: Vec<Endpoint>,
     /// Who leads which slot, if requests go there.
     pub(crate) leaders: Option<Leaders>,
-}
-
-/// For each slot the number of the server that leads it. Changes while it is used.
-#[derive(Debug)]
-pub(crate) struct Leaders(Box<[AtomicU8]>);
-
-impl Leaders {
-    pub(crate) fn new() -> Self {
-        Self((0..slot::COUNT).map(|_| AtomicU8::new(0)).collect())
-    }
-
-    /// Returns who leads a key.
-    pub(crate) fn of(&self, digits: &Digits) -> usize {
-        self.0[usize::from(keys::slot(digits))].load(Ordering::Relaxed).into()
-    }
-
-    /// Records who leads these slots.
-    pub(crate) fn set(&self, slots: RangeInclusive<u16>, server: usize) {
-        // Nobody names more servers than this on a command line.
-        let server = u8::try_from(server).unwrap_or(u8::MAX);
-        for slot in slots {
-            if let Some(leader) = self.0.get(usize::from(slot)) {
-                leader.store(server, Ordering::Relaxed);
-            }
-        }
-    }
 }
 
 /// Reads the CAs to trust and the certificate to show.

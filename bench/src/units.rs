@@ -6,7 +6,6 @@ use steadfast_cli::api::duration;
 use steadfast_cli::output::visible;
 
 use crate::clock::{self, Nanos};
-use crate::keys;
 
 /// Largest value that is sent. Servers may take less.
 const VALUE_BYTES_MAX: usize = 16 << 20;
@@ -47,13 +46,6 @@ pub(crate) fn number(text: &str) -> Result<u64, String> {
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let number = digits.parse().ok().filter(|_| is_number);
     number.ok_or_else(|| "use a whole number, such as 100000 or 100,000".to_owned())
-}
-
-/// Reads a number of keys.
-pub(crate) fn keys(text: &str) -> Result<u64, String> {
-    let is_good = |count: &u64| (1..=keys::COUNT_MAX).contains(count);
-    let bound = || format!("it must be 1 to {}", grouped(keys::COUNT_MAX));
-    number(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
 }
 
 /// Reads a number of things of which there may be `MAX`.

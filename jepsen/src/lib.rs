@@ -2,7 +2,7 @@
 //! and checks the history that the clients observed.
 //!
 //! ```text
-//!   command    the command line                         doctor     which faults work on this machine
+//!   command    the command line                         probe      which faults work on this machine
 //!     run        environment up -> workload and nemesis -> heal -> final reads -> checkers -> report
 //!       env        processes, networks and disks of the nodes
 //!       nemesis    faults, each with evidence that it took effect
@@ -11,7 +11,7 @@
 //!     checker    checkers over a history: valid, invalid or unknown
 //!     report     the HTML report
 //!   history    operations and faults, one event per line
-//!   mutants    deliberately broken nodes, and the runs that catch them
+//!   mutants    deliberately broken nodes, and the faults that must catch them
 //! ```
 //!
 //! It is a black-box test: it starts the real binary, uses the public client, and links neither the
@@ -19,12 +19,12 @@
 
 pub mod checker;
 pub mod command;
-pub mod doctor;
 pub mod env;
 pub mod history;
 pub mod mutants;
 pub mod nemesis;
 pub mod observer;
+pub mod probe;
 pub mod report;
 pub mod run;
 pub mod workload;

@@ -174,14 +174,6 @@ const BARS_MAX: usize = 4_000;
 /// The whole height of a plot, whatever its axis.
 const TOP_TO_BOTTOM: Range<f64> = f64::NEG_INFINITY..f64::INFINITY;
 
-fn class(operation: &Operation) -> &'static str {
-    match operation.outcome {
-        Outcome::Ok(..) => "ok",
-        Outcome::Fail(..) => "fail",
-        Outcome::Open(..) => "info",
-    }
-}
-
 /// Operations a second, by how they ended.
 fn rates(history: &History, faults: &[Fault]) -> String {
     let width_ns = (history.last_ns / POINTS).max(1);
@@ -189,7 +181,7 @@ fn rates(history: &History, faults: &[Fault]) -> String {
     for operation in &history.operations {
         let Some(end) = operation.end() else { continue };
         let points = usize::try_from(POINTS).unwrap_or_default() + 1;
-        let curve = counts.entry(class(operation)).or_insert_with(|| vec![0; points]);
+        let curve = counts.entry(operation.outcome.word()).or_insert_with(|| vec![0; points]);
         curve[usize::try_from(end.time_ns / width_ns).unwrap_or_default().min(points - 1)] += 1;
     }
     let per_second = 1e9 / width_ns as f64;
@@ -270,7 +262,7 @@ fn clients(history: &History, faults: &[Fault]) -> String {
             rows.len() - 1
         });
         rows[row] = until_ns.max(from_ns + 1);
-        if i % step == 0 || (class(operation) == "info" && bars.len() < 2 * BARS_MAX) {
+        if i % step == 0 || (operation.outcome.word() == "info" && bars.len() < 2 * BARS_MAX) {
             bars.push((operation, until_ns, row));
         }
     }
@@ -295,7 +287,7 @@ fn counter_example(history: &History, faults: &[Fault], found: &CounterExample) 
     let mut plot = timeline(span_ns, faults, Axis::marked(count..0.0, []), count * 20.0);
     for (row, operation) in shown.into_iter().enumerate() {
         // One that is open goes on.
-        let is_open = class(operation) == "info";
+        let is_open = operation.outcome.word() == "info";
         let end_ns = operation.end().filter(|_| !is_open).map_or(u64::MAX, |end| end.time_ns);
         draw_operation(&mut plot, history, operation, end_ns, row);
         let seen = operation.answer().map_or(&operation.value, |answer| &answer.value);
@@ -314,7 +306,7 @@ fn draw_operation(
 ) {
     let span = seconds(operation.call.time_ns)..seconds(until_ns);
     plot.bar(
-        &format!("op {}", class(operation)),
+        &format!("op {}", operation.outcome.word()),
         &span,
         &row_span(row),
         &describe(history, operation),

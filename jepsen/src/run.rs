@@ -26,14 +26,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::checker::Settings;
 use crate::checker::coverage::Minima;
-use crate::doctor::Setup;
 use crate::env::node::Node;
 use crate::env::{self, Env, EnvError, Kind, Plan};
 use crate::history::Recorder;
 use crate::nemesis::driver::{Driver, Tally};
 use crate::nemesis::inject::follow;
+use crate::nemesis::testbed::Testbed;
 use crate::nemesis::{Nemesis, SPARES, Schedule};
 use crate::observer::{Compare, Observer};
+use crate::probe::Setup;
 use crate::workload::{self, CACHE_BYTES_MAX, Counts, Machine, Protocol, Shared, Workload};
 
 /// What a run's folder holds. The nodes' logs, `n1.log` and so on, are beside it.
@@ -64,12 +65,7 @@ pub enum RunError {
     Env(#[from] EnvError),
     /// A file of the run's folder could not be written.
     #[error("{}: {why}", path.display())]
-    File {
-        /// Which.
-        path: PathBuf,
-        /// Why not.
-        why: std::io::Error,
-    },
+    File { path: PathBuf, why: std::io::Error },
     /// The cluster did not come up, or cannot be used.
     #[error("{0}")]
     Cluster(String),
@@ -269,11 +265,11 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     let shared = Arc::new(shared.speaking(options.protocol, None).working(options.workload));
     let compare =
         Compare::new(&shared.machines, &recorder, None).map_err(|error| cluster(&error))?;
-    let (watched, shards) = (observer.clone(), options.shards);
-    let mut driver = Driver::new(env, machines.clone(), watched, shards, Arc::clone(&recorder));
+    let testbed = Testbed::new(env, machines.clone(), observer.clone(), options.shards);
     if schedule.kinds().contains(&Nemesis::OldDirectory) {
-        driver.keep_directories()?;
+        testbed.keep_directories()?;
     }
+    let mut driver = Driver::new(testbed, Arc::clone(&recorder));
     let worked = async {
         let clients = options.workload.start(&shared, options.concurrency);
         tokio::time::sleep(options.healthy).await;
@@ -282,7 +278,7 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
         driver.wait_until(ends).await?;
         driver.heal().await?;
         let restless = driver.settle().await?;
-        let (left, observer, out) = left(&driver.env, &machines)?;
+        let (left, observer, out) = left(&driver.testbed.env, &machines)?;
         let served = wait_healthy(&observer, out).await.filter(|_| restless.is_none());
         // Nodes being ready does not mean that every shard has served a client yet.
         tokio::time::sleep(options.healthy).await;
@@ -307,7 +303,7 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     outcome.served_after_ms = served.map(|after| u64::try_from(after.as_millis()).unwrap_or(0));
     outcome.restless = restless;
     outcome.faults = driver.tally().clone();
-    finish(driver.env, options, &shared, &mut outcome).await?;
+    finish(driver.testbed.env, options, &shared, &mut outcome).await?;
     Ok(outcome)
 }
 
@@ -613,7 +609,7 @@ async fn show(quiet: bool, counts: &Counts) -> std::convert::Infallible {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::Probe;
+    use crate::probe::Probe;
 
     fn demanded(nemeses: &[Nemesis], seconds: u64) -> Minima {
         let (probe, program) = (Probe::default(), "/nowhere".into());

@@ -75,7 +75,7 @@ pub(crate) struct Flags {
     time: Duration,
 
     /// Number of keys
-    #[arg(long, value_name = "COUNT", default_value = "10,000", value_parser = units::keys)]
+    #[arg(long, value_name = "COUNT", default_value = "10,000", value_parser = crate::keys::parse_count)]
     keys: u64,
 
     /// Value size in bytes

@@ -18,6 +18,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::checker::op::{Op, Step};
 use crate::checker::solvers::{Budget, Search, WitnessError, Zones, search, witness, zones};
 use crate::checker::{CounterExample, Finding, Verdict};
 use crate::history::{
@@ -244,43 +245,7 @@ fn reason(part: &[Op]) -> &'static str {
     }
 }
 
-/// What an operation does to a register, and what it saw.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Saw this value, or none.
-    Read(Option<u64>),
-    /// Stored this value.
-    Write(u64),
-    /// Saw the first value, or none, and stored the second.
-    Cas(Option<u64>, u64),
-    /// Left nothing behind.
-    Delete,
-    /// Saw anything but this value. Only in foreign histories: our failures report what they saw.
-    Refused(Option<u64>),
-}
-
-/// One operation on a register.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Op {
-    /// Its index in [`History::operations`].
-    pub place: usize,
-    /// The event index of its invocation.
-    pub call: u64,
-    /// The event index of its completion; `u64::MAX` if it is open.
-    pub end: u64,
-    /// What it did.
-    pub step: Step,
-    /// The version of the value that was read, or that was made.
-    pub revision: Option<u64>,
-    /// The shard's count of mutations as of the answer.
-    pub applied: Option<u64>,
-    /// The shard's clock as of the answer.
-    pub log_time_ms: Option<u64>,
-}
-
 /// A key as a register: what its operations did to it, without the rest.
-///
-/// What there is of one key.
 #[derive(Clone, Debug, Default)]
 pub struct Register {
     /// Its operations, in the order of their invocations.
@@ -289,61 +254,6 @@ pub struct Register {
     pub expires: bool,
     /// Some of its answered reads asked for a lease, or promise one.
     pub leased: bool,
-}
-
-impl Op {
-    /// It may still take effect.
-    pub fn is_open(&self) -> bool {
-        self.end == u64::MAX
-    }
-
-    /// It ended before the other began.
-    pub fn is_before(&self, other: &Self) -> bool {
-        self.end < other.call
-    }
-
-    /// Returns the equivalent step when keys may be evicted.
-    fn of_cache(self) -> Self {
-        let step = match self.step {
-            Step::Read(None) => Step::Delete,
-            Step::Cas(None, new) => Step::Write(new),
-            step @ (Step::Read(Some(_))
-            | Step::Write(_)
-            | Step::Cas(Some(_), _)
-            | Step::Delete
-            | Step::Refused(_)) => step,
-        };
-        Self { step, ..self }
-    }
-
-    /// The value that it left behind.
-    pub fn made(&self) -> Option<u64> {
-        match self.step {
-            Step::Write(new) | Step::Cas(_, new) => Some(new),
-            Step::Read(_) | Step::Delete | Step::Refused(_) => None,
-        }
-    }
-
-    /// What it saw: a value, or that there was none.
-    pub fn saw(&self) -> Option<Option<u64>> {
-        match self.step {
-            Step::Read(seen) | Step::Cas(seen, _) => Some(seen),
-            Step::Write(_) | Step::Delete | Step::Refused(_) => None,
-        }
-    }
-}
-
-impl Step {
-    /// Returns what is in the register after the step, if it can be taken in this state.
-    pub fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
-        match self {
-            Self::Read(seen) => (seen == state).then_some(state),
-            Self::Write(new) => Some(Some(new)),
-            Self::Cas(old, new) => (old == state).then_some(Some(new)),
-            Self::Delete => Some(None),
-            Self::Refused(old) => (old != state).then_some(state),
-        }
-    }
 }
 
 /// Values by key and version, as acknowledged answers tell them.
@@ -434,27 +344,7 @@ fn step(operation: &Operation, answer: Option<&Answer>) -> Option<Step> {
         (Function::Write | Function::Add, Value::One(value)) => Some(Step::Write(*value)),
         (Function::Cas, Value::Pair(old, new)) => Some(Step::Cas(*old, *new)),
         (Function::Delete, _) => Some(Step::Delete),
-        (
-            Function::Read
-            | Function::Write
-            | Function::Add
-            | Function::Cas
-            | Function::ReadAll
-            | Function::List
-            | Function::Increment
-            | Function::Count
-            | Function::Transfer
-            | Function::Balances
-            | Function::Append
-            | Function::Range
-            | Function::Enqueue
-            | Function::Dequeue
-            | Function::Fault
-            | Function::Heal
-            | Function::Compare
-            | Function::End,
-            _,
-        ) => None,
+        _ => None,
     }
 }
 

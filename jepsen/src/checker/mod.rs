@@ -36,13 +36,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::history::{Function, History, Operation, Outcome, Value as Seen};
+use crate::history::{Function, History, Operation, Value as Seen};
 
 pub mod bank;
 pub mod counter;
 pub mod coverage;
 pub mod linearizable;
 pub mod lists;
+mod op;
 pub mod set;
 pub mod shards;
 pub mod solvers;
@@ -274,12 +275,7 @@ fn operation_json(history: &History, operation: &Operation) -> Value {
     set("end", json!(operation.end().map(|end| end.index)));
     set("end_ns", json!(operation.end().map(|end| end.time_ns)));
     set("error", json!(operation.error()));
-    let kind = match &operation.outcome {
-        Outcome::Ok(..) => "ok",
-        Outcome::Fail(..) => "fail",
-        Outcome::Open(..) => "info",
-    };
-    set("type", json!(kind));
+    set("type", json!(operation.outcome.word()));
     if let Some(answer) = operation.answer() {
         let whole = matches!(answer.value, Seen::Many(_));
         if operation.function.reads() && !whole {

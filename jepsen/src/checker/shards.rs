@@ -21,42 +21,26 @@ use crate::history::{Answer, Function, History, Mode, Operation, Outcome, Term, 
 ///
 /// Checks the claims of all answers. `false_claims` are those of linearizable keys.
 pub fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Finding {
+    use Function::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
     let mut mutations: BTreeMap<(u32, u64), usize> = BTreeMap::new();
     let mut found = false_claims;
     let mut claims = 0_usize;
     for (place, operation) in history.operations.iter().enumerate() {
         let Some((_, answer)) = operation.response() else { continue };
         let refused = matches!(operation.outcome, Outcome::Fail(..));
-        if refused
-            && operation.function == Function::Cas
-            && answer.revision == counted_on(operation)
-        {
+        if refused && operation.function == Cas && answer.revision == counted_on(operation) {
             let why = "it was refused, although the key had the very version that it counted on";
             found.push(CounterExample::of(history, why.to_owned(), vec![place]));
         }
         let Some((shard, revision)) = answer.shard.zip(answer.revision) else { continue };
         claims += 1;
-        let mutates = match operation.function {
-            // A delete that found nothing is not a mutation and has no revision.
-            Function::Write
-            | Function::Cas
-            | Function::Add
-            | Function::Delete
-            | Function::Increment
-            | Function::Transfer => !refused,
-            Function::Read | Function::Count => false,
-            Function::ReadAll
-            | Function::List
-            | Function::Balances
-            | Function::Append
-            | Function::Range
-            | Function::Enqueue
-            | Function::Dequeue
-            | Function::Fault
-            | Function::Heal
-            | Function::Compare
-            | Function::End => continue,
-        };
+        // A delete that found nothing is not a mutation and has no revision.
+        let writes =
+            matches!(operation.function, Write | Cas | Add | Delete | Increment | Transfer);
+        if !writes && !matches!(operation.function, Read | Count) {
+            continue;
+        }
+        let mutates = writes && !refused;
         let applied = answer.applied.unwrap_or(revision);
         if applied < revision || (mutates && applied != revision) {
             let why = format!("its revision is {revision}, its shard's count {applied}");

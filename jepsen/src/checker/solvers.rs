@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use crate::checker::linearizable::{Op, Step};
+use crate::checker::op::{Op, Step};
 use crate::history::Stopwatch;
 
 /// Why a claimed order is not a proof. Operations are indexes into the input.

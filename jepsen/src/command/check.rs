@@ -4,17 +4,18 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use serde::de::DeserializeOwned;
 use steadfast_cli::command::Globals;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::style::Format;
 
-use super::{CommandError, print, run, say};
+use super::{CommandError, print, say};
 use crate::checker::{self, CounterExample, Results, Settings, Verdict};
 use crate::history::{
     self, Account, Function, History, KeyId, Moment, Operation, Outcome, Part, Process, Value,
 };
 use crate::report;
-use crate::run::folder;
+use crate::run::{self, folder};
 
 /// The long help text.
 pub const HELP: &str = "\
@@ -41,8 +42,8 @@ impl Check {
     pub(super) fn run(self, globals: &Globals) -> Result<Exit, CommandError> {
         let verdict = check_and_print(&self.dir, globals)?;
         let outcome = outcome(&self.dir)?;
-        run::print_unexpected(&outcome);
-        Ok(run::exit(&verdict, &outcome))
+        print_unexpected(&outcome);
+        Ok(exit(&verdict, &outcome))
     }
 }
 
@@ -67,14 +68,30 @@ pub(super) fn check_and_print(dir: &Path, globals: &Globals) -> Result<Verdict, 
 pub(crate) fn check_folder(dir: &Path) -> Result<(History, Settings, Results), CommandError> {
     forget(dir)?;
     let history = read(dir)?;
-    let settings = settings(dir)?;
+    let settings = read_json(dir, folder::SETTINGS)?;
     let results = conclude(dir, &history, &settings)?;
     Ok((history, settings, results))
 }
 
-/// What a verdict exits with.
-pub fn exit(verdict: &Verdict) -> Exit {
+/// Says what nodes did that they should not have done.
+pub(crate) fn print_unexpected(outcome: &run::Outcome) {
+    for line in outcome.ended.iter().chain(&outcome.panics) {
+        say(&format!("unexpected: {line}"));
+    }
+    if let Some(why) = &outcome.restless {
+        say(&format!("unexpected: the cluster did not come to rest: {why}"));
+    }
+    if !outcome.served() {
+        say("unexpected: not every node served again");
+    }
+}
+
+/// A run's exit code. The verdict on the history takes precedence.
+pub(crate) fn exit(verdict: &Verdict, outcome: &run::Outcome) -> Exit {
+    let broken = !outcome.ended.is_empty() || !outcome.panics.is_empty();
     match verdict {
+        Verdict::Valid if !outcome.served() => Exit::Unhealthy,
+        Verdict::Valid if broken => Exit::Unexpected,
         Verdict::Valid => Exit::Done,
         Verdict::Invalid(_) => Exit::Violation,
         Verdict::Unknown(_) => Exit::Undecided,
@@ -91,7 +108,7 @@ pub fn conclude(
     let json = results.to_json(history, settings);
     let json = serde_json::to_vec_pretty(&json).expect("it has string keys alone");
     write(dir.join(folder::RESULTS), &json)?;
-    let page = report::html(history, &results, &record(dir)?);
+    let page = report::html(history, &results, &read_json(dir, folder::RUN)?);
     write(dir.join(folder::REPORT), page.as_bytes())?;
     Ok(results)
 }
@@ -121,38 +138,26 @@ fn forget(dir: &Path) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Returns what a run wrote of itself; null if there is nothing.
-fn record(dir: &Path) -> Result<serde_json::Value, CommandError> {
-    let path = dir.join(folder::RUN);
+/// Reads a JSON file of a run; the default if there is none.
+fn read_json<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, CommandError> {
+    let path = dir.join(name);
     match fs::read(&path) {
         Ok(text) => {
             serde_json::from_slice(&text).map_err(|source| CommandError::Settings { path, source })
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(serde_json::Value::Null),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
         Err(source) => Err(CommandError::Io { path, source }),
     }
 }
 
 /// Returns what a run saw besides its history, if it wrote that down.
-pub(super) fn outcome(dir: &Path) -> Result<crate::run::Outcome, CommandError> {
-    let mut record = record(dir)?;
+pub(super) fn outcome(dir: &Path) -> Result<run::Outcome, CommandError> {
+    let mut record: serde_json::Value = read_json(dir, folder::RUN)?;
     let Some(outcome) = record.get_mut("outcome").map(serde_json::Value::take) else {
-        return Ok(crate::run::Outcome::default());
+        return Ok(run::Outcome::default());
     };
     let path = dir.join(folder::RUN);
     serde_json::from_value(outcome).map_err(|source| CommandError::Settings { path, source })
-}
-
-/// Returns how the history of a run is to be checked.
-pub(super) fn settings(dir: &Path) -> Result<Settings, CommandError> {
-    let path = dir.join(folder::SETTINGS);
-    match fs::read(&path) {
-        Ok(text) => {
-            serde_json::from_slice(&text).map_err(|source| CommandError::Settings { path, source })
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Settings::default()),
-        Err(source) => Err(CommandError::Io { path, source }),
-    }
 }
 
 pub(crate) fn write(path: PathBuf, bytes: &[u8]) -> Result<(), CommandError> {
@@ -243,11 +248,7 @@ pub fn edn(history: &History) -> String {
     let mut lines: Vec<(u64, String)> = Vec::new();
     for operation in &history.operations {
         lines.push((operation.call.index, line(history, operation, operation.call, "invoke")));
-        let kind = match &operation.outcome {
-            Outcome::Ok(..) => "ok",
-            Outcome::Fail(..) => "fail",
-            Outcome::Open(..) => "info",
-        };
+        let kind = operation.outcome.word();
         if let Some(end) = operation.end() {
             lines.push((end.index, line(history, operation, end, kind)));
         }

@@ -10,9 +10,10 @@ use steadfast_cli::exit::Exit;
 
 use crate::history::HistoryError;
 use crate::run::{RunError, folder};
-use crate::{doctor, mutants};
 
 pub mod check;
+pub mod doctor;
+pub mod mutants;
 pub mod run;
 pub mod test_all;
 
@@ -71,28 +72,13 @@ pub enum CommandError {
     NoRun(PathBuf),
     /// The history is malformed.
     #[error("{path}: {source}")]
-    History {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        source: HistoryError,
-    },
+    History { path: PathBuf, source: HistoryError },
     /// The settings are malformed.
     #[error("{path}: {source}")]
-    Settings {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        source: serde_json::Error,
-    },
+    Settings { path: PathBuf, source: serde_json::Error },
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
 impl Command {
@@ -197,7 +183,7 @@ mod tests {
         fs::write(dir.path().join(folder::HISTORY), LINES).expect("there is room for a file");
         let history = read(dir.path()).expect("it is a history");
         let results = conclude(dir.path(), &history, &Settings::default()).expect("it is checked");
-        assert_eq!(exit(&results.verdict), Exit::Violation);
+        assert_eq!(exit(&results.verdict, &Outcome::default()), Exit::Violation);
         let text = table(&history, &results);
         for shown in
             ["invalid: 3 operations", "k: a read missed a write", "write k := 7", "unknown"]
@@ -213,12 +199,14 @@ mod tests {
         assert!(dir.path().join(folder::REPORT).is_file());
     }
 
+    fn edn_of(history: &str) -> Vec<String> {
+        let dir = tempfile::tempdir().expect("there is room for a file");
+        fs::write(dir.path().join(folder::HISTORY), history).expect("there is room for a file");
+        edn(&read(dir.path()).expect("it is a history")).lines().map(str::to_owned).collect()
+    }
+
     #[test]
     fn a_history_is_written_as_jepsen_does() {
-        let dir = tempfile::tempdir().expect("there is room for a file");
-        fs::write(dir.path().join(folder::HISTORY), LINES).expect("there is room for a file");
-        let text = edn(&read(dir.path()).expect("it is a history"));
-        let lines: Vec<&str> = text.lines().collect();
         let expected = [
             r#"{:index 0, :time 0, :process 1, :type :invoke, :f :write, :value ["k" 7]}"#,
             r#"{:index 1, :time 1000000, :process 1, :type :ok, :f :write, :value ["k" 7], :revision 3}"#,
@@ -228,12 +216,11 @@ mod tests {
             r#"{:index 5, :time 5000000, :process 1, :type :invoke, :f :read, :value ["k" nil]}"#,
             r#"{:index 6, :time 6000000, :process 1, :type :ok, :f :read, :value ["k" nil]}"#,
         ];
-        assert_eq!(lines, expected);
+        assert_eq!(edn_of(LINES), expected);
     }
 
     #[test]
     fn lists_and_accounts_are_written_in_their_order() {
-        let dir = tempfile::tempdir().expect("there is room for a file");
         let lines = r#"{"index":0,"time":0,"process":1,"type":"invoke","f":"list","value":7}
 {"index":1,"time":1,"process":1,"type":"ok","f":"list","value":[9,8],"page":{"more":true,"shards":[[1,4]]}}
 {"index":2,"time":2,"process":1,"type":"invoke","f":"transfer","key":"b","value":3,"accounts":[{"account":0,"balance":5,"by":3,"revision":1}]}
@@ -241,9 +228,6 @@ mod tests {
 {"index":4,"time":4,"process":1,"type":"invoke","f":"balances","key":"b"}
 {"index":5,"time":5,"process":1,"type":"ok","f":"balances","key":"b","applied":4,"accounts":[{"account":0,"balance":-6,"by":2,"revision":4}]}
 "#;
-        fs::write(dir.path().join(folder::HISTORY), lines).expect("there is room for a file");
-        let text = edn(&read(dir.path()).expect("it is a history"));
-        let lines: Vec<&str> = text.lines().collect();
         let expected = [
             "{:index 0, :time 0, :process 1, :type :invoke, :f :list, :value 7}",
             "{:index 1, :time 1, :process 1, :type :ok, :f :list, :value [9 8]}",
@@ -252,7 +236,7 @@ mod tests {
             r#"{:index 4, :time 4, :process 1, :type :invoke, :f :balances, :value ["b" nil]}"#,
             r#"{:index 5, :time 5, :process 1, :type :ok, :f :balances, :value ["b" nil], :accounts [[0 -6 2 4]], :applied 4}"#,
         ];
-        assert_eq!(lines, expected);
+        assert_eq!(edn_of(lines), expected);
     }
 
     #[test]
@@ -272,9 +256,9 @@ mod tests {
             (&ended, Exit::Unexpected),
             (&gone, Exit::Unhealthy),
         ] {
-            assert_eq!(run::exit(&Verdict::Valid, outcome), if_valid, "{outcome:?}");
-            assert_eq!(run::exit(&Verdict::Unknown(String::new()), outcome), Exit::Undecided);
-            assert_eq!(run::exit(&Verdict::Invalid(wrong.clone()), outcome), Exit::Violation);
+            assert_eq!(exit(&Verdict::Valid, outcome), if_valid, "{outcome:?}");
+            assert_eq!(exit(&Verdict::Unknown(String::new()), outcome), Exit::Undecided);
+            assert_eq!(exit(&Verdict::Invalid(wrong.clone()), outcome), Exit::Violation);
         }
     }
 
@@ -301,12 +285,9 @@ mod tests {
         let exits = |outcome: &Outcome| {
             let run = serde_json::json!({ "options": {}, "outcome": outcome }).to_string();
             fs::write(dir.path().join(folder::RUN), run).expect("there is room for a file");
-            run::exit(&Verdict::Valid, &check::outcome(dir.path()).expect("it was just written"))
+            exit(&Verdict::Valid, &check::outcome(dir.path()).expect("it was just written"))
         };
-        assert_eq!(
-            run::exit(&Verdict::Valid, &check::outcome(dir.path()).expect("none")),
-            Exit::Done
-        );
+        assert_eq!(exit(&Verdict::Valid, &check::outcome(dir.path()).expect("none")), Exit::Done);
         let well = Outcome { ours: true, served_after_ms: Some(1), ..Outcome::default() };
         assert_eq!(exits(&well), Exit::Done);
         let panicked = Outcome { panics: vec!["n1".to_owned()], ..well.clone() };
@@ -357,8 +338,8 @@ mod tests {
             !outcome.served() && outcome.ended[0].starts_with("n2 ended by itself"),
             "{outcome:?}"
         );
-        assert_eq!(run::exit(&results.verdict, &outcome), Exit::Undecided);
-        assert_eq!(run::exit(&Verdict::Valid, &outcome), Exit::Unhealthy);
+        assert_eq!(exit(&results.verdict, &outcome), Exit::Undecided);
+        assert_eq!(exit(&Verdict::Valid, &outcome), Exit::Unhealthy);
     }
 
     #[test]

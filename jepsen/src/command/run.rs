@@ -10,12 +10,12 @@ use steadfast_cli::command::Globals;
 use steadfast_cli::exit::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::checker::Verdict;
+use crate::command::doctor::find_setup;
 use crate::command::{CommandError, check, say};
-use crate::doctor::{Probe, Setup};
 use crate::env::Kind;
 use crate::mutants;
 use crate::nemesis::{Nemesis, Schedule};
+use crate::probe::{Probe, Setup};
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
@@ -112,7 +112,7 @@ impl Run {
     ) -> Result<Exit, CommandError> {
         let ours = endpoints.is_none();
         let setup = if ours {
-            Setup::find(self.env)?
+            find_setup(self.env)?
         } else {
             // Nothing is started for an existing cluster.
             Setup { kind: Kind::Local, probe: Probe::default(), program: PathBuf::new() }
@@ -134,7 +134,7 @@ impl Run {
         }?;
         print_outcome(&outcome, globals.quiet);
         let verdict = check::check_and_print(&options.folder, globals)?;
-        Ok(exit(&verdict, &outcome))
+        Ok(check::exit(&verdict, &outcome))
     }
 
     /// Returns what this means.
@@ -265,30 +265,7 @@ pub(crate) fn print_outcome(outcome: &Outcome, quiet: bool) {
             names.join(" and ")
         ));
     }
-    print_unexpected(outcome);
-}
-
-/// Says what nodes did that they should not have done.
-pub(crate) fn print_unexpected(outcome: &Outcome) {
-    for line in outcome.ended.iter().chain(&outcome.panics) {
-        say(&format!("unexpected: {line}"));
-    }
-    if let Some(why) = &outcome.restless {
-        say(&format!("unexpected: the cluster did not come to rest: {why}"));
-    }
-    if !outcome.served() {
-        say("unexpected: not every node served again");
-    }
-}
-
-/// A run's exit code. The verdict on the history takes precedence.
-pub(crate) fn exit(verdict: &Verdict, outcome: &Outcome) -> Exit {
-    let broken = !outcome.ended.is_empty() || !outcome.panics.is_empty();
-    match verdict {
-        Verdict::Valid if !outcome.served() => Exit::Unhealthy,
-        Verdict::Valid if broken => Exit::Unexpected,
-        Verdict::Valid | Verdict::Invalid(_) | Verdict::Unknown(_) => check::exit(verdict),
-    }
+    check::print_unexpected(outcome);
 }
 
 /// Returns the variables passed on to nodes: those that reproduce a finding of `jepsen mutants`.

@@ -15,12 +15,13 @@ use steadfast_cli::output::style::Format;
 
 use crate::checker::coverage::Minima;
 use crate::checker::{Finding, Verdict};
-use crate::command::run::{exit, folder, run_interruptibly};
+use crate::command::doctor::find_setup;
+use crate::command::run::{folder, run_interruptibly};
 use crate::command::{CommandError, check, print, say};
-use crate::doctor::Setup;
 use crate::env::Kind;
 use crate::history::Stopwatch;
 use crate::nemesis::Nemesis;
+use crate::probe::Setup;
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
@@ -76,7 +77,7 @@ struct Common {
 
 impl TestAll {
     pub(super) fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
-        let setup = Setup::find(self.env)?;
+        let setup = find_setup(self.env)?;
         let common = self.common(setup, globals.quiet).map_err(CommandError::Asked)?;
         let mut ran = Vec::new();
         for cell in self.profile.cells() {
@@ -171,7 +172,7 @@ impl Common {
         let history = check::read(&options.folder)?;
         let settings = check::settings(&options.folder)?;
         let results = check::conclude(&options.folder, &history, &settings)?;
-        let exit = exit(&results.verdict, &outcome);
+        let exit = check::exit(&results.verdict, &outcome);
         ran.exit = exit as u8;
         let is_ill = matches!(exit, Exit::Unexpected | Exit::Unhealthy);
         ran.verdict = if is_ill { "failed" } else { results.verdict.word() };

@@ -50,20 +50,10 @@ const FOLDERS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
 pub enum ToolError {
     /// It is not there.
     #[error("{name} is not installed: apt-get install {package}")]
-    Missing {
-        /// What it is called.
-        name: &'static str,
-        /// The package that has it.
-        package: &'static str,
-    },
+    Missing { name: &'static str, package: &'static str },
     /// It could not.
     #[error("`{line}` failed: {why}")]
-    Failed {
-        /// What was typed.
-        line: String,
-        /// What it said.
-        why: String,
-    },
+    Failed { line: String, why: String },
 }
 
 impl Tool {
@@ -133,6 +123,12 @@ fn trace(pid: u32, inject: &str) -> Result<Child, EnvError> {
         .map_err(|error| cannot("strace does not start", error))
 }
 
+pub fn kill_and_wait(mut child: Child) {
+    // Both fail only if it has ended already.
+    drop(child.kill());
+    drop(child.wait());
+}
+
 /// Returns whether a tracer is attached to a process.
 pub fn is_traced(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
@@ -180,8 +176,6 @@ pub enum HostChange {
 ///
 /// Runs may be concurrent: each cleans up only after dead processes, and cleanup and network
 /// allocation happen under a lock ([`turn`]).
-///
-/// The list of what one run made.
 #[derive(Debug)]
 pub struct Ledger {
     path: PathBuf,

@@ -83,6 +83,17 @@ pub enum Outcome {
     Open(Option<Moment>, Box<str>),
 }
 
+impl Outcome {
+    /// Returns the type of its completion in a history: `ok`, `fail` or `info`.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Self::Ok(..) => "ok",
+            Self::Fail(..) => "fail",
+            Self::Open(..) => "info",
+        }
+    }
+}
+
 impl Operation {
     /// The answer, if it was done.
     pub fn answer(&self) -> Option<&Answer> {

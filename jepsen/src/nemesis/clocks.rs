@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 
 use crate::env::EnvError;
 use crate::env::clock::Clock;
-use crate::nemesis::driver::Driver;
-use crate::nemesis::inject::Active;
+use crate::nemesis::testbed::Testbed;
 use crate::nemesis::{Fault, Nemesis};
 
 /// The offset of a fault whose schedule names none: an hour.
@@ -25,8 +24,8 @@ pub(super) struct Skew {
     is_wrong: bool,
 }
 
-impl Driver {
-    pub(super) fn skew(&self, nodes: Vec<u32>, fault: Fault) -> Result<(Active, Value), EnvError> {
+impl Testbed {
+    pub(super) fn skew(&self, nodes: Vec<u32>, fault: Fault) -> Result<(Skew, Value), EnvError> {
         let offset_ms = fault.offset_ms.unwrap_or(OFFSET_MS_DEFAULT);
         let mut bit = true;
         for &id in &nodes {
@@ -36,20 +35,17 @@ impl Driver {
         }
         let evidence = json!({ "nodes": nodes, "offset_ms": offset_ms, "bit": bit });
         let strobes = fault.name == Nemesis::ClockStrobe;
-        Ok((Active::Skewed(Skew { nodes, offset_ms, strobes, is_wrong: true }), evidence))
+        Ok((Skew { nodes, offset_ms, strobes, is_wrong: true }, evidence))
     }
 
-    /// Flips the clocks that strobe. Returns whether there are any.
-    pub(super) fn strobe(&mut self) -> Result<bool, EnvError> {
-        let mut flips = Vec::new();
-        for active in self.active_mut() {
-            let Active::Skewed(skew @ Skew { strobes: true, .. }) = active else { continue };
+    /// Flips the clocks if they strobe, and returns whether they do.
+    pub(super) fn strobe(&self, skew: &mut Skew) -> Result<bool, EnvError> {
+        if skew.strobes {
             skew.is_wrong = !skew.is_wrong;
             let offset_ms = if skew.is_wrong { skew.offset_ms } else { 0 };
-            flips.extend(skew.nodes.iter().map(|id| (*id, offset_ms)));
+            skew.nodes.iter().try_for_each(|id| self.clock(*id)?.set(offset_ms))?;
         }
-        flips.iter().try_for_each(|(id, offset_ms)| self.clock(*id)?.set(*offset_ms))?;
-        Ok(!flips.is_empty())
+        Ok(skew.strobes)
     }
 
     pub(super) fn reset_clocks(&self, skew: &Skew) -> Result<Value, EnvError> {

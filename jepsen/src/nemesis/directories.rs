@@ -22,8 +22,7 @@ use tokio::time::Instant;
 use crate::env::disk::{How, Part, damage};
 use crate::env::system::run_blocking;
 use crate::env::{EnvError, Link};
-use crate::nemesis::driver::Driver;
-use crate::nemesis::inject::{Active, POLL_INTERVAL};
+use crate::nemesis::testbed::{POLL_INTERVAL, Testbed};
 use crate::nemesis::{Fault, Shape, Target};
 
 /// How long a damaged node may take to serve again or to end.
@@ -33,24 +32,17 @@ const REFUSALS: [&str; 2] = ["is damaged", "and was durable up to"];
 /// Lines of a node's log that are kept.
 const LINES_MAX: usize = 4;
 
-impl Driver {
-    /// Kills a node and corrupts its disk. Null: the node corrupted earlier refuses to start.
+impl Testbed {
+    /// Kills a node and corrupts its disk. `None`: the node corrupted earlier refuses to start.
     pub(super) async fn corrupt(
         &mut self,
         fault: Fault,
         how: How,
-    ) -> Result<(Active, Value), EnvError> {
-        let asked = match fault.target {
-            Target::Node(id) => id,
-            Target::Leader(_)
-            | Target::Others(_)
-            | Target::Follower(_)
-            | Target::Majority(_)
-            | Target::All => 1,
-        };
+    ) -> Result<Option<(u32, Value)>, EnvError> {
+        let asked = if let Target::Node(id) = fault.target { id } else { 1 };
         let id = *self.corrupted.get_or_insert(asked);
         if !self.node(id).server.is_running() {
-            return Ok((Active::Nothing, Value::Null));
+            return Ok(None);
         }
         let part = fault.part.unwrap_or(Part::Middle);
         let endpoint = self.node(id).endpoint();
@@ -62,13 +54,13 @@ impl Driver {
         }
         self.node(id).kill();
         let data = self.node(id).place.data.clone();
-        let mut random = StdRng::seed_from_u64(self.count_damages());
+        let mut random = StdRng::seed_from_u64(self.attempts);
         let done = run_blocking(move || damage(&data, part, how, &mut random)).await;
         let done =
             done.map_err(|error| EnvError::Other(format!("n{id} cannot be damaged: {error}")))?;
         let bytes = done.as_ref().map_or(0, |done| done.bytes);
         let evidence = json!({ "nodes": [id], "damage": done, "bytes": bytes, "bit": 0 < bytes });
-        Ok((Active::Corrupted(id), evidence))
+        Ok(Some((id, evidence)))
     }
 
     /// Starts a damaged node, and notes what it does.
@@ -105,7 +97,7 @@ impl Driver {
 
     /// Reaps nodes that exited by themselves. A corrupted node may be rejected by its peers only
     /// after starting, and is right to exit then.
-    pub(in crate::nemesis) fn reap(&mut self) {
+    pub(super) fn reap(&mut self) {
         let corrupted = self.corrupted;
         for node in &mut self.env.nodes {
             if node.reap() && corrupted == Some(node.place.id) {
@@ -118,12 +110,12 @@ impl Driver {
 }
 
 /// Returns whether a log line says that a node refuses its data.
-pub(super) fn is_refusal(line: &str) -> bool {
+fn is_refusal(line: &str) -> bool {
     REFUSALS.iter().any(|words| line.contains(words))
 }
 
 /// Returns the first warnings and errors of a log.
-pub(super) fn complaints(log: &str) -> Vec<String> {
+fn complaints(log: &str) -> Vec<String> {
     let is_one = |line: &&str| line.contains("WARN") || line.contains("ERROR") || is_refusal(line);
     log.lines().filter(is_one).take(LINES_MAX).map(str::to_owned).collect()
 }
@@ -141,7 +133,7 @@ const BLOCK_BYTES: usize = 4096;
 
 /// A node that was started on something that it must refuse.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Staged {
+pub(super) struct Staged {
     node: u32,
     /// Whether it refused.
     ended: bool,
@@ -151,11 +143,11 @@ pub(in crate::nemesis) struct Staged {
     links: Vec<Link>,
 }
 
-impl Driver {
-    /// Copies every node's directory, for [`Driver::restore_old_directory`].
+impl Testbed {
+    /// Copies every node's directory, for [`Testbed::restore_old_directory`].
     pub fn keep_directories(&self) -> Result<(), EnvError> {
         for node in &self.env.nodes {
-            copy(&node.place.data, &beside(&node.place.data, "founded"))
+            copy(&node.place.data, &node.place.data.with_extension("founded"))
                 .map_err(|error| failed(node.place.id, &error))?;
         }
         Ok(())
@@ -166,10 +158,10 @@ impl Driver {
     pub(super) async fn restore_old_directory(
         &mut self,
         id: u32,
-    ) -> Result<(Active, Value), EnvError> {
+    ) -> Result<(Staged, Value), EnvError> {
         self.node(id).kill();
         let data = self.node(id).place.data.clone();
-        let (founded, before) = (beside(&data, "founded"), beside(&data, "before"));
+        let (founded, before) = (data.with_extension("founded"), data.with_extension("before"));
         let put = fs::rename(&data, &before).and_then(|()| copy(&founded, &data));
         put.map_err(|error| failed(id, &error))?;
         self.stage(id, before, Vec::new()).await
@@ -177,10 +169,10 @@ impl Driver {
 
     /// Corrupts the middle of a node's log and starts it isolated, so it must detect that by
     /// itself.
-    pub(super) async fn damage_log(&mut self, id: u32) -> Result<(Active, Value), EnvError> {
+    pub(super) async fn damage_log(&mut self, id: u32) -> Result<(Staged, Value), EnvError> {
         self.node(id).kill();
         let data = self.node(id).place.data.clone();
-        let before = beside(&data, "before");
+        let before = data.with_extension("before");
         let put = copy(&data, &before).and_then(|()| invert_middle(&data.join("log")));
         put.map_err(|error| failed(id, &error))?;
         let cut = self.links(&[id], Shape::Apart);
@@ -193,7 +185,7 @@ impl Driver {
         id: u32,
         before: PathBuf,
         links: Vec<Link>,
-    ) -> Result<(Active, Value), EnvError> {
+    ) -> Result<(Staged, Value), EnvError> {
         self.start(id)?;
         let deadline = Instant::now() + REFUSE_MAX;
         while !self.node(id).reap() && Instant::now() < deadline {
@@ -203,7 +195,7 @@ impl Driver {
         // It was meant to.
         let how = if ended { self.node(id).ended.pop() } else { None };
         let evidence = json!({ "nodes": [id], "ended": how, "bit": ended });
-        Ok((Active::Refusing(Staged { node: id, ended, before, links }), evidence))
+        Ok((Staged { node: id, ended, before, links }, evidence))
     }
 
     /// Restores the real directory of a node that refused the staged one, and starts it.
@@ -225,10 +217,6 @@ impl Driver {
 
 fn failed(id: u32, error: &io::Error) -> EnvError {
     EnvError::Other(format!("the directory of n{id}: {error}"))
-}
-
-fn beside(data: &Path, what: &str) -> PathBuf {
-    data.with_extension(what)
 }
 
 /// Copies a directory and all in it.
@@ -264,4 +252,18 @@ fn invert_middle(log: &Path) -> io::Result<()> {
     file.read_exact_at(&mut block, at)?;
     block.iter_mut().for_each(|byte| *byte = !*byte);
     file.write_all_at(&block, at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_to_start_is_distinguished_from_a_failure() {
+        let log = "2026 INFO it starts\n2026 WARN a snapshot is read again\nError: the log in /d is damaged: x\n";
+        let said = complaints(log);
+        assert_eq!(said.len(), 2, "{said:?}");
+        assert_eq!(said.iter().map(|line| is_refusal(line)).collect::<Vec<_>>(), [false, true]);
+        assert!(!is_refusal("thread 'main' panicked at src/main.rs"));
+    }
 }

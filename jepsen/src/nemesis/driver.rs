@@ -8,33 +8,28 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::env::{Env, EnvError};
+use crate::env::EnvError;
 use crate::history::{Function, Kind, Recorder};
 use crate::nemesis::clocks::STROBE_INTERVAL;
 use crate::nemesis::inject::Active;
-use crate::nemesis::members::ASK_INTERVAL;
+use crate::nemesis::members::{ASK_INTERVAL, REST_MAX};
+use crate::nemesis::testbed::Testbed;
 use crate::nemesis::{Nemesis, Schedule, Step};
-use crate::observer::Observer;
-use crate::workload::Machine;
+
+/// How long the map must stay unchanged to count as settled: longer than the controller's interval.
+const REST: Duration = Duration::from_secs(3);
 
 /// Injects and heals faults.
 #[derive(Debug)]
 pub struct Driver {
-    /// What it breaks.
-    pub env: Env,
-    pub(super) observer: Observer,
-    pub(super) shards: u32,
-    /// The machines of the environment, in its order, and whose nodes are on them.
-    pub(super) machines: Vec<Machine>,
+    pub testbed: Testbed,
     /// Whether there are spare machines, so that nodes may come and go.
-    pub(super) changes_members: bool,
+    changes_members: bool,
     recorder: Arc<Recorder>,
     active: BTreeMap<usize, (Step, Active)>,
     /// Membership changes that are due while another is running.
     due: VecDeque<(usize, Step)>,
     tally: BTreeMap<&'static str, Tally>,
-    /// The one node whose disk is damaged.
-    pub(super) corrupted: Option<u32>,
 }
 
 /// How often a kind of fault was attempted, and how often it took effect.
@@ -47,42 +42,15 @@ pub struct Tally {
 }
 
 impl Driver {
-    /// Returns one that has broken nothing yet. `machines`: those of the environment, in its order.
-    pub fn new(
-        env: Env,
-        machines: Vec<Machine>,
-        observer: Observer,
-        shards: u32,
-        recorder: Arc<Recorder>,
-    ) -> Self {
-        let changes_members = machines.iter().any(|machine| machine.node().is_none());
-        Self {
-            env,
-            observer,
-            shards,
-            machines,
-            changes_members,
-            recorder,
-            active: BTreeMap::new(),
-            due: VecDeque::new(),
-            tally: BTreeMap::new(),
-            corrupted: None,
-        }
-    }
-
-    /// Returns what undoes the faults that last.
-    pub(super) fn active_mut(&mut self) -> impl Iterator<Item = &mut Active> {
-        self.active.values_mut().map(|(_, active)| active)
+    pub fn new(testbed: Testbed, recorder: Arc<Recorder>) -> Self {
+        let changes_members = !testbed.spares().is_empty();
+        let (active, due, tally) = Default::default();
+        Self { testbed, changes_members, recorder, active, due, tally }
     }
 
     /// Returns what was done, by kind.
     pub fn tally(&self) -> &BTreeMap<&'static str, Tally> {
         &self.tally
-    }
-
-    /// Returns a unique number for a corruption.
-    pub(super) fn count_damages(&self) -> u64 {
-        self.tally.values().map(|tally| tally.tried).sum()
     }
 
     /// Does what the schedule says, from now on. In the end all that it says is healed.
@@ -112,7 +80,12 @@ impl Driver {
     /// Waits until a moment. Meanwhile it flips clocks that strobe, and sees to nodes that come and go.
     pub async fn wait_until(&mut self, moment: Instant) -> Result<(), EnvError> {
         loop {
-            let strobes = self.strobe()?;
+            let mut strobes = false;
+            for (_, active) in self.active.values_mut() {
+                if let Active::Skewed(skew) = active {
+                    strobes |= self.testbed.strobe(skew)?;
+                }
+            }
             let interval = if strobes { STROBE_INTERVAL } else { ASK_INTERVAL };
             if !(strobes || self.changes_members) || moment <= Instant::now() + interval {
                 tokio::time::sleep_until(moment).await;
@@ -132,24 +105,56 @@ impl Driver {
         for i in open {
             self.end(i).await?;
         }
-        for node in &mut self.env.nodes {
+        for node in &mut self.testbed.env.nodes {
             node.server.resume();
         }
-        self.reap();
-        let ids: Vec<_> = self.env.nodes.iter().map(|node| node.place.id).collect();
-        ids.into_iter().try_for_each(|id| self.start(id))
+        self.testbed.reap();
+        let ids: Vec<_> = self.testbed.env.nodes.iter().map(|node| node.place.id).collect();
+        ids.into_iter().try_for_each(|id| self.testbed.start(id))
     }
 
-    /// Starts the node of a machine, if it is down; a new one if the last was removed from the cluster.
-    pub(super) fn start(&mut self, id: u32) -> Result<(), EnvError> {
-        let place = id as usize - 1;
-        let node = &mut self.env.nodes[place];
-        let failed = |error| EnvError::Other(format!("n{id} does not start: {error}"));
-        if node.left {
-            node.wipe().map_err(failed)?;
-            self.machines[place].set_node(None);
+    /// Waits until all operations are done and no replica moves. On timeout, returns what is still
+    /// running.
+    pub async fn settle(&mut self) -> Result<Option<String>, EnvError> {
+        let deadline = Instant::now() + REST_MAX;
+        let (mut seen, mut since) = (None, Instant::now());
+        while self.changes_members {
+            self.tend().await?;
+            let now = self.testbed.at_rest().await;
+            if now.is_err() || seen.as_ref() != Some(&now) {
+                (seen, since) = (Some(now), Instant::now());
+            } else if REST <= since.elapsed()
+                && !self.is_changing()
+                && self.testbed.observer.is_healthy(0).await
+            {
+                break;
+            }
+            if deadline < Instant::now() {
+                self.end_changes(true).await?;
+                let why = seen.and_then(Result::err);
+                let strange = "not every node of its map serves, or one that left it has not ended";
+                return Ok(Some(why.unwrap_or_else(|| strange.to_owned())));
+            }
+            tokio::time::sleep(ASK_INTERVAL).await;
         }
-        node.start().map_err(failed)
+        self.testbed.observer.learn_nodes(&self.testbed.machines).await;
+        Ok(None)
+    }
+
+    /// Starts machines whose node has left, notes changes that are over, and begins the next.
+    async fn tend(&mut self) -> Result<(), EnvError> {
+        self.testbed.reap();
+        for (machine, target) in (1..).zip(&self.testbed.machines) {
+            target.node().into_iter().for_each(|node| self.testbed.env.set_machine(node, machine));
+        }
+        let left = self.testbed.env.nodes.iter().filter(|node| node.left).map(|node| node.place.id);
+        left.collect::<Vec<_>>().into_iter().try_for_each(|id| self.testbed.start(id))?;
+        self.end_changes(false).await?;
+        self.next_change().await
+    }
+
+    fn is_changing(&self) -> bool {
+        self.active.values().any(|(_, active)| matches!(active, Active::Changing(_)))
     }
 
     /// Returns whether a step is a membership change, which ends when the cluster is done with it.
@@ -158,7 +163,7 @@ impl Driver {
     }
 
     /// Records the membership changes that are over; `late`: those that are not, too.
-    pub(super) async fn end_changes(&mut self, late: bool) -> Result<(), EnvError> {
+    async fn end_changes(&mut self, late: bool) -> Result<(), EnvError> {
         let over = self.active.iter_mut().filter_map(|(i, (_, active))| {
             let Active::Changing(change) = active else { return None };
             (change.is_over() || late).then_some(*i)
@@ -170,8 +175,8 @@ impl Driver {
     }
 
     /// Starts the next due membership change, unless one is running or no node is up.
-    pub(super) async fn next_change(&mut self) -> Result<(), EnvError> {
-        if self.is_changing() || !self.is_any_up() {
+    async fn next_change(&mut self) -> Result<(), EnvError> {
+        if self.is_changing() || !self.testbed.is_any_up() {
             return Ok(());
         }
         let Some((i, step)) = self.due.pop_front() else { return Ok(()) };
@@ -184,7 +189,7 @@ impl Driver {
     /// Executes and records a step. Returns `false` if it had no target.
     async fn begin(&mut self, i: usize, step: &Step) -> Result<bool, EnvError> {
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
-        let (active, evidence) = self.inject(step.fault).await?;
+        let (active, evidence) = self.testbed.inject(step.fault).await?;
         if evidence.is_null() {
             return Ok(false);
         }
@@ -197,7 +202,7 @@ impl Driver {
     async fn end(&mut self, i: usize) -> Result<(), EnvError> {
         let Some((step, active)) = self.active.remove(&i) else { return Ok(()) };
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
-        let evidence = self.undo(active).await?;
+        let evidence = self.testbed.undo(active).await?;
         self.count(&step, false, &evidence);
         self.note(Function::Heal, i, fault, evidence);
         Ok(())
@@ -206,6 +211,7 @@ impl Driver {
     fn count(&mut self, step: &Step, begins: bool, evidence: &Value) {
         let tally = self.tally.entry(step.fault.name.name()).or_default();
         tally.tried += u64::from(begins);
+        self.testbed.attempts += u64::from(begins);
         tally.bit += u64::from(evidence["bit"] == Value::Bool(true));
     }
 

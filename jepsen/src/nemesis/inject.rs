@@ -11,24 +11,20 @@ use serde_json::{Value, json};
 use steadfast_cli::client::Client;
 use tokio::time::Instant;
 
-use crate::env::disk::{Disk, How, Lost};
-use crate::env::node::Node;
+use crate::env::disk::{How, Lost};
 use crate::env::process::Process;
-use crate::env::system::{fail_syncs, slow_syncs};
+use crate::env::system::{fail_syncs, kill_and_wait, slow_syncs};
 use crate::env::{EnvError, Link};
 use crate::history::{Function, Kind, Recorder};
 use crate::nemesis::clocks::Skew;
 use crate::nemesis::directories::Staged;
-use crate::nemesis::driver::Driver;
 use crate::nemesis::members::Change;
-use crate::nemesis::{Fault, Nemesis, Schedule, Shape, Target};
+use crate::nemesis::testbed::{POLL_INTERVAL, Testbed};
+use crate::nemesis::{Fault, Nemesis, Schedule, Shape};
 use crate::observer::Observer;
 
-/// How long a single request of the harness may take.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for strace to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long nodes may refuse to take a snapshot before that fault is given up.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
@@ -49,8 +45,8 @@ pub(super) enum Active {
     Frozen(u32),
     /// A tracer makes this node's syncs fail.
     Failing(u32, Child),
-    /// Tracers make nodes' syncs slow.
-    Slowed(Vec<Child>),
+    /// The tracers with these process ids make nodes' syncs slow.
+    Slowed(Vec<u32>),
     /// This node was started on something that it must refuse.
     Refusing(Staged),
     /// The disk of this node is damaged, and it is down.
@@ -61,13 +57,14 @@ pub(super) enum Active {
     Changing(Change),
 }
 
-impl Driver {
+impl Testbed {
     /// Injects a fault. Null: it had no target, because all are down already.
     pub(super) async fn inject(&mut self, fault: Fault) -> Result<(Active, Value), EnvError> {
         self.reap();
         if fault.name.damages() {
             let flips = fault.name == Nemesis::BitFlip;
-            return self.corrupt(fault, if flips { How::Flip } else { How::Truncate }).await;
+            let done = self.corrupt(fault, if flips { How::Flip } else { How::Truncate }).await?;
+            return Ok(activate(Active::Corrupted, done));
         }
         let hit = self.resolve(fault.target).await;
         if hit.is_empty() {
@@ -90,10 +87,18 @@ impl Driver {
             Nemesis::DiskFreeze => self.freeze(hit[0]).await,
             Nemesis::SyncError => self.fail_syncs(hit[0]).await,
             Nemesis::SlowSync => self.slow_syncs(&hit),
-            Nemesis::OldDirectory => self.restore_old_directory(hit[0]).await,
-            Nemesis::DamagedLog => self.damage_log(hit[0]).await,
-            Nemesis::ClockJump | Nemesis::ClockStrobe => self.skew(hit, fault),
-            Nemesis::Membership => Ok(self.change_members(hit[0], fault.change)),
+            Nemesis::OldDirectory => {
+                Ok(activate(Active::Refusing, Some(self.restore_old_directory(hit[0]).await?)))
+            }
+            Nemesis::DamagedLog => {
+                Ok(activate(Active::Refusing, Some(self.damage_log(hit[0]).await?)))
+            }
+            Nemesis::ClockJump | Nemesis::ClockStrobe => {
+                Ok(activate(Active::Skewed, Some(self.skew(hit, fault)?)))
+            }
+            Nemesis::Membership => {
+                Ok(activate(Active::Changing, self.change_members(hit[0], fault.change)))
+            }
             // These choose their targets elsewhere.
             Nemesis::BitFlip | Nemesis::Truncate => Ok((Active::Nothing, Value::Null)),
         }
@@ -128,20 +133,16 @@ impl Driver {
                 Ok(json!({ "nodes": [id] }))
             }
             Active::Failing(id, child) => self.heal_failing_syncs(id, child),
-            Active::Slowed(children) => Ok(heal_slow_syncs(children)),
+            Active::Slowed(pids) => {
+                let tracers = self.slow_sync_tracers.extract_if(.., |it| pids.contains(&it.id()));
+                tracers.for_each(kill_and_wait);
+                Ok(Value::Null)
+            }
             Active::Refusing(staged) => self.unstage(staged).await,
             Active::Corrupted(id) => self.restart_corrupted(id).await,
             Active::Skewed(skew) => self.reset_clocks(&skew),
             Active::Changing(change) => self.conclude(change),
         }
-    }
-
-    pub(super) fn node(&mut self, id: u32) -> &mut Node {
-        &mut self.env.nodes[id as usize - 1]
-    }
-
-    fn disk(&self, id: u32) -> &Disk {
-        &self.env.disks[id as usize - 1]
     }
 
     fn kill(&mut self, nodes: Vec<u32>) -> (Active, Value) {
@@ -154,20 +155,6 @@ impl Driver {
         let pids: Vec<_> = killed.iter().map(|process| process.pid).collect();
         let evidence = json!({ "nodes": nodes, "pids": pids, "bit": bit });
         (Active::Down(nodes), evidence)
-    }
-
-    /// Kills nodes, all at once.
-    pub(super) fn kill_at_once(&mut self, nodes: &[u32]) {
-        nodes.iter().for_each(|&id| self.node(id).send_kill());
-        // A traced process dies only as fast as its tracer allows.
-        for active in self.active_mut() {
-            if let Active::Slowed(tracers) = active {
-                heal_slow_syncs(std::mem::take(tracers));
-            }
-        }
-        for &id in nodes {
-            self.node(id).server.wait();
-        }
     }
 
     async fn pause(&mut self, nodes: Vec<u32>) -> (Active, Value) {
@@ -239,13 +226,6 @@ impl Driver {
         taken
     }
 
-    pub(super) fn client(&self, endpoint: Option<String>) -> Option<Client> {
-        let members = || self.members().into_iter().map(|id| &self.env.nodes[id as usize - 1]);
-        let all = || members().map(Node::endpoint).collect();
-        let endpoints = endpoint.map_or_else(all, |one| vec![one]);
-        Client::new(&endpoints, Some(REQUEST_TIMEOUT)).ok()
-    }
-
     async fn fill(&self, id: u32) -> Result<(Active, Value), EnvError> {
         let bytes = self.disk(id).fill().await?;
         Ok((Active::Full(id), json!({ "nodes": [id], "bytes": bytes, "bit": 0 < bytes })))
@@ -286,14 +266,14 @@ impl Driver {
             }
         }
         let bit = !children.is_empty();
-        Ok((Active::Slowed(children), json!({ "nodes": nodes, "bit": bit })))
+        let pids = children.iter().map(Child::id).collect();
+        self.slow_sync_tracers.extend(children);
+        Ok((Active::Slowed(pids), json!({ "nodes": nodes, "bit": bit })))
     }
 
     /// Lets syncs succeed again, and starts the node, which must have ended.
-    fn heal_failing_syncs(&mut self, id: u32, mut child: Child) -> Result<Value, EnvError> {
-        // Both fail only if it has ended, as it does with the node.
-        drop(child.kill());
-        drop(child.wait());
+    fn heal_failing_syncs(&mut self, id: u32, child: Child) -> Result<Value, EnvError> {
+        kill_and_wait(child);
         let node = self.node(id);
         node.reap();
         // As intended: a node that continued would not know what is on its disk.
@@ -303,107 +283,9 @@ impl Driver {
     }
 }
 
-/// Stops delaying syncs.
-fn heal_slow_syncs(children: Vec<Child>) -> Value {
-    for mut child in children {
-        // Both fail only if it has ended, as it does with its node.
-        drop(child.kill());
-        drop(child.wait());
-    }
-    Value::Null
-}
-
-impl Driver {
-    /// Resolves a target to the machines that are up.
-    pub(super) async fn resolve(&self, target: Target) -> Vec<u32> {
-        let is_up = |id: &u32| self.env.nodes[*id as usize - 1].server.is_running();
-        let mut meant = self.meant(target).await;
-        meant.retain(is_up);
-        // One is as good as another.
-        if meant.is_empty() {
-            self.members().into_iter().find(is_up).into_iter().collect()
-        } else {
-            meant
-        }
-    }
-
-    /// Returns whether any node of the cluster is up.
-    pub(in crate::nemesis) fn is_any_up(&self) -> bool {
-        self.members().into_iter().any(|id| self.env.nodes[id as usize - 1].server.is_running())
-    }
-
-    pub(super) async fn meant(&self, target: Target) -> Vec<u32> {
-        let members = self.members();
-        let count = u32::try_from(members.len()).expect("there are few nodes");
-        // From 1, and on from the first after the last.
-        let member = |number: u32| members[((number - 1) % count) as usize];
-        let or_any =
-            |found: Option<u32>, shard: u32| found.unwrap_or_else(|| member(shard % count + 1));
-        match target {
-            Target::Node(number) => vec![member(number)],
-            Target::Leader(shard) => vec![or_any(self.leader(shard).await, shard)],
-            Target::Others(shard) => {
-                // Without a leader, pick any node.
-                let leader = or_any(self.leader(shard).await, shard);
-                members.iter().copied().filter(|id| *id != leader).collect()
-            }
-            Target::Follower(shard) => {
-                let follower = self.observer.follower(shard).await;
-                vec![or_any(follower.map(|found| machine(found.place)), shard)]
-            }
-            Target::Majority(first) => (0..count / 2 + 1).map(|i| member(first + i)).collect(),
-            Target::All => members,
-        }
-    }
-
-    /// Returns the machine of the node that leads a shard.
-    async fn leader(&self, shard: u32) -> Option<u32> {
-        self.observer.leader(shard).await.map(|found| machine(found.place))
-    }
-
-    /// Returns the machines whose nodes belong to the cluster, as far as is known. There are always some.
-    pub(super) fn members(&self) -> Vec<u32> {
-        self.machines_where(|is_member| is_member)
-    }
-
-    /// Returns the machines whose nodes belong to no cluster.
-    pub(super) fn spares(&self) -> Vec<u32> {
-        self.machines_where(|is_member| !is_member)
-    }
-
-    fn machines_where(&self, is_meant: impl Fn(bool) -> bool) -> Vec<u32> {
-        let places = 0..self.machines.len();
-        places.filter(|at| is_meant(self.machines[*at].node().is_some())).map(machine).collect()
-    }
-
-    /// Returns the links that a partition of these machines cuts.
-    pub(super) fn links(&self, hit: &[u32], shape: Shape) -> Vec<Link> {
-        links(&[self.members(), self.spares()].concat(), hit, shape)
-    }
-}
-
-/// Returns the number of the machine at this place.
-fn machine(place: usize) -> u32 {
-    u32::try_from(place + 1).expect("there are few machines")
-}
-
-/// Returns the links that a partition cuts, where these machines form the ring.
-pub(super) fn links(machines: &[u32], hit: &[u32], shape: Shape) -> Vec<Link> {
-    let places = 0..machines.len();
-    let all = places.clone().flat_map(|from| places.clone().map(move |to| (from, to)));
-    let is_cut = |&(from, to): &(usize, usize)| {
-        let distance = from.abs_diff(to);
-        let (from, to) = (hit.contains(&machines[from]), hit.contains(&machines[to]));
-        match shape {
-            Shape::Apart => from != to,
-            Shape::Mute => from && !to,
-            Shape::Deaf => !from && to,
-            Shape::Bridge => !from && !to,
-            Shape::Ring => 1 < distance && distance < machines.len() - 1,
-        }
-    };
-    let cut = all.filter(|(from, to)| from != to).filter(is_cut);
-    cut.map(|(from, to)| Link { from: machines[from], to: machines[to] }).collect()
+/// Wraps what undoes a fault. `None`: the fault had no target.
+fn activate<T>(active: fn(T) -> Active, done: Option<(T, Value)>) -> (Active, Value) {
+    done.map_or((Active::Nothing, Value::Null), |(undo, evidence)| (active(undo), evidence))
 }
 
 /// Has every shard led by the voter that follows its leader.
@@ -441,41 +323,4 @@ pub async fn follow(
         recorder.nemesis(Kind::Info, Function::Heal, healed);
     }
     (tried, bit)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::nemesis::directories::{complaints, is_refusal};
-
-    #[track_caller]
-    fn check(count: u32, hit: &[u32], shape: Shape, cut: &[(u32, u32)]) {
-        let machines: Vec<_> = (1..=count).collect();
-        let found = links(&machines, hit, shape).into_iter();
-        let found: Vec<_> = found.map(|link| (link.from, link.to)).collect();
-        assert_eq!(found, cut, "{shape:?} of {hit:?}");
-    }
-
-    #[test]
-    fn shapes_cut_the_links_that_they_should() {
-        check(3, &[2], Shape::Apart, &[(1, 2), (2, 1), (2, 3), (3, 2)]);
-        check(3, &[1, 2], Shape::Apart, &[(1, 3), (2, 3), (3, 1), (3, 2)]);
-        check(3, &[2], Shape::Mute, &[(2, 1), (2, 3)]);
-        check(3, &[2], Shape::Deaf, &[(1, 2), (3, 2)]);
-        check(3, &[2], Shape::Bridge, &[(1, 3), (3, 1)]);
-        check(4, &[1], Shape::Ring, &[(1, 3), (2, 4), (3, 1), (4, 2)]);
-        check(3, &[1], Shape::Ring, &[]);
-        // Spares come last in the ring, so that some of the others do not hear one another.
-        let ring = links(&[2, 4, 5, 1, 3], &[], Shape::Ring);
-        assert!(ring.iter().any(|link| (link.from, link.to) == (2, 5)), "{ring:?}");
-    }
-
-    #[test]
-    fn refusal_to_start_is_distinguished_from_a_failure() {
-        let log = "2026 INFO it starts\n2026 WARN a snapshot is read again\nError: the log in /d is damaged: x\n";
-        let said = complaints(log);
-        assert_eq!(said.len(), 2, "{said:?}");
-        assert_eq!(said.iter().map(|line| is_refusal(line)).collect::<Vec<_>>(), [false, true]);
-        assert!(!is_refusal("thread 'main' panicked at src/main.rs"));
-    }
 }

@@ -27,8 +27,7 @@ use tokio::time::Instant;
 
 use crate::env::EnvError;
 use crate::nemesis::MemberChange;
-use crate::nemesis::driver::Driver;
-use crate::nemesis::inject::Active;
+use crate::nemesis::testbed::Testbed;
 use crate::workload::Machine;
 
 /// The least nodes that a cluster has.
@@ -40,13 +39,11 @@ pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for the answer to one.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// How long the cluster may take to settle after all other faults are healed.
-const REST_MAX: Duration = Duration::from_secs(60);
-/// How long the map must stay unchanged to count as settled: longer than the controller's interval.
-const REST: Duration = Duration::from_secs(3);
+pub(super) const REST_MAX: Duration = Duration::from_secs(60);
 
 /// A membership change that is under way.
 #[derive(Debug)]
-pub(in crate::nemesis) struct Change {
+pub(super) struct Change {
     asking: JoinSet<Value>,
     /// The result of it, once it is over.
     came: Option<Value>,
@@ -56,7 +53,7 @@ pub(in crate::nemesis) struct Change {
 
 impl Change {
     /// Returns whether the cluster is done with it.
-    pub(in crate::nemesis) fn is_over(&mut self) -> bool {
+    pub(super) fn is_over(&mut self) -> bool {
         if let Some(joined) = self.asking.try_join_next() {
             self.came = Some(joined.expect("nobody cancels it"));
         }
@@ -64,26 +61,25 @@ impl Change {
     }
 }
 
-impl Driver {
-    /// Starts a membership change. `hit`: the machine of the leaving node, if any. Null: there is
+impl Testbed {
+    /// Starts a membership change. `hit`: the machine of the leaving node, if any. `None`: there is
     /// no candidate.
     pub(super) fn change_members(
         &mut self,
         hit: u32,
         change: Option<MemberChange>,
-    ) -> (Active, Value) {
+    ) -> Option<(Change, Value)> {
         let (members, spares) = (self.members(), self.spares());
         let spare =
             spares.into_iter().find(|id| self.env.nodes[*id as usize - 1].server.is_running());
-        let node = self.machines[hit as usize - 1].node();
-        let Some(node) = node else { return (Active::Nothing, Value::Null) };
+        let node = self.machines[hit as usize - 1].node()?;
         use MemberChange::{Drain, Grow, Replace, ReplaceDead, Shrink};
         let change = change.unwrap_or(Replace);
         let peer = spare.map(|id| self.node(id).place.advertise_peer.to_string());
         let (change, wish) = match (change, peer) {
             (Drain, _) => (change, Wish::Drain { node }),
             (Shrink, _) | (_, None) if NODES_MIN < members.len() => (Shrink, Wish::Remove { node }),
-            (_, None) => return (Active::Nothing, Value::Null),
+            (_, None) => return None,
             (Grow | Shrink, Some(peer)) => (Grow, Wish::Add { peer }),
             (Replace | ReplaceDead, Some(peer)) => (change, Wish::Replace { node, peer }),
         };
@@ -93,11 +89,11 @@ impl Driver {
         let comes = spare.filter(|_| !matches!(change, Shrink | Drain));
         let machines: Vec<_> = goes.into_iter().chain(comes).collect();
         let evidence = json!({ "nodes": machines, "did": change, "id": goes.and(Some(node)) });
-        let reason = format!("jepsen {}", self.count_damages());
+        let reason = format!("jepsen {}", self.attempts);
         let operator = Operator { machines: self.machines.clone(), wish, reason };
         let mut asking = JoinSet::new();
         asking.spawn(operator.execute());
-        (Active::Changing(Change { asking, came: None, dead }), evidence)
+        Some((Change { asking, came: None, dead }, evidence))
     }
 
     /// Returns the result of a finished change, and restarts the node that it killed.
@@ -110,52 +106,8 @@ impl Driver {
         Ok(came.unwrap_or_else(|| nothing(&format!("it was not over within {REST_MAX:?}"))))
     }
 
-    /// Waits until all operations are done and no replica moves. On timeout, returns what is still
-    /// running.
-    pub async fn settle(&mut self) -> Result<Option<String>, EnvError> {
-        let deadline = Instant::now() + REST_MAX;
-        let (mut seen, mut since) = (None, Instant::now());
-        while self.changes_members {
-            self.tend().await?;
-            let now = self.at_rest().await;
-            if now.is_err() || seen.as_ref() != Some(&now) {
-                (seen, since) = (Some(now), Instant::now());
-            } else if REST <= since.elapsed()
-                && !self.is_changing()
-                && self.observer.is_healthy(0).await
-            {
-                break;
-            }
-            if deadline < Instant::now() {
-                self.end_changes(true).await?;
-                let why = seen.and_then(Result::err);
-                let strange = "not every node of its map serves, or one that left it has not ended";
-                return Ok(Some(why.unwrap_or_else(|| strange.to_owned())));
-            }
-            tokio::time::sleep(ASK_INTERVAL).await;
-        }
-        self.observer.learn_nodes(&self.machines).await;
-        Ok(None)
-    }
-
-    /// Starts machines whose node has left, notes changes that are over, and begins the next.
-    pub(in crate::nemesis) async fn tend(&mut self) -> Result<(), EnvError> {
-        self.reap();
-        for (machine, target) in (1..).zip(&self.machines) {
-            target.node().into_iter().for_each(|node| self.env.set_machine(node, machine));
-        }
-        let left = self.env.nodes.iter().filter(|node| node.left).map(|node| node.place.id);
-        left.collect::<Vec<_>>().into_iter().try_for_each(|id| self.start(id))?;
-        self.end_changes(false).await?;
-        self.next_change().await
-    }
-
-    pub(in crate::nemesis) fn is_changing(&mut self) -> bool {
-        self.active_mut().any(|active| matches!(active, Active::Changing(_)))
-    }
-
     /// Returns the version of the cluster's map, or what is still to be done.
-    async fn at_rest(&self) -> Result<u64, String> {
+    pub(super) async fn at_rest(&self) -> Result<u64, String> {
         let client = self.client(None).ok_or("there is nobody to ask")?;
         let operations = client.operations().await.map_err(|error| error.to_string())?;
         if let Some(running) = operations.iter().find(|it| it.state == State::Running) {

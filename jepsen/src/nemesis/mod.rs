@@ -24,6 +24,7 @@
 //!   inject         single faults and their evidence
 //!   directories    faults of a data directory         members    membership changes
 //!   clocks         faults of wall clocks
+//!   testbed        the cluster that all of them act on
 //! ```
 
 use std::collections::BTreeSet;
@@ -41,6 +42,7 @@ mod directories;
 pub mod driver;
 pub mod inject;
 mod members;
+pub mod testbed;
 
 /// A kind of fault.
 #[derive(

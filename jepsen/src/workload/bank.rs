@@ -16,7 +16,8 @@ use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use tokio::task::JoinSet;
 
 use crate::history::{Account, Answer, Function, Kind, Mode, Value};
-use crate::workload::connection::{FOREIGN, Reply, leader, promise, sourced};
+use crate::workload::connection::{leader, promise, sourced};
+use crate::workload::reply::{FOREIGN, Reply};
 use crate::workload::session::Session;
 use crate::workload::{FINAL_ATTEMPTS, Shared};
 

@@ -15,8 +15,6 @@
 //! contradicts its status is recorded as such and the write is indeterminate. Reads have no effect,
 //! so an unanswered one is a `fail`. The table for the Redis protocol is in [`super::redis`].
 
-use std::net::SocketAddr;
-
 use bytes::Bytes;
 use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_cli::client::incr::Incr;
@@ -25,73 +23,13 @@ use steadfast_cli::client::{Client, ClientError};
 
 use crate::history::{Answer, Kind, Mode, Value};
 use crate::workload::redis;
-
-/// A sentinel for unparsable values. No client writes it, so checkers report it.
-pub(super) const FOREIGN: u64 = u64::MAX;
+use crate::workload::reply::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
 
 /// A connection to one node.
 #[derive(Debug)]
 pub(super) enum Connection {
     Http(Client),
     Redis(redis::Connection),
-}
-
-/// What a client saw of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SeenValue {
-    /// The value.
-    pub(super) value: u64,
-    /// Its version; empty where none is told.
-    pub(super) etag: String,
-    /// The same as a number.
-    pub(super) revision: Option<u64>,
-}
-
-/// A write's precondition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Expected {
-    /// Nothing.
-    Anything,
-    /// That there is no such key.
-    Absent,
-    /// That the key is as it was seen.
-    Seen(SeenValue),
-}
-
-/// Who leads a key's shard, as an answer says.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leader {
-    /// The node with this id.
-    Node(u32),
-    /// The node that serves clients of Redis Cluster here.
-    At(SocketAddr),
-}
-
-/// An answer to an operation that was done.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Reply {
-    pub(super) answer: Answer,
-    pub(super) leader: Option<Leader>,
-    /// What there is now, where there is something.
-    pub(super) saw: Option<SeenValue>,
-}
-
-/// Why an operation was not done, or may not have been.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Failure {
-    /// [`Kind::Fail`]: certainly nothing was applied. [`Kind::Info`]: a write may have been, or may be yet.
-    pub(super) kind: Kind,
-    /// A short reason, the same for all failures of a kind.
-    pub(super) why: String,
-    pub(super) leader: Option<Leader>,
-    /// What the key is instead, where a condition did not hold.
-    pub(super) current: Option<Answer>,
-}
-
-impl Failure {
-    pub(super) fn new(kind: Kind, why: String) -> Self {
-        Self { kind, why, leader: None, current: None }
-    }
 }
 
 impl Connection {
@@ -262,11 +200,6 @@ pub(super) fn promise(facts: &Facts) -> Option<Mode> {
         "stale" => Some(Mode::Stale),
         _ => None,
     }
-}
-
-/// Reads a value.
-pub(super) fn number(value: &[u8]) -> u64 {
-    str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(FOREIGN)
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ mod connection;
 mod lists;
 mod redis;
 mod registers;
+mod reply;
 mod session;
 mod set;
 

@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::history::{Answer, Kind, Mode, Value};
-use crate::workload::connection::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
+use crate::workload::reply::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
 
 /// Error prefixes that mean nothing was applied.
 const NOT_APPLIED: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];

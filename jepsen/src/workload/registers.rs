@@ -8,7 +8,7 @@ use rand::RngExt;
 use tokio::task::JoinSet;
 
 use crate::history::Mode;
-use crate::workload::connection::SeenValue;
+use crate::workload::reply::SeenValue;
 use crate::workload::session::Session;
 use crate::workload::{FINAL_ATTEMPTS, FINAL_READERS, Shared, Workload};
 

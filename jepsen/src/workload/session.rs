@@ -9,7 +9,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::history::{Answer, Begun, Call, End, Function, Kind, Mode, Value};
-use crate::workload::connection::{Connection, Expected, Failure, Leader, Reply, SeenValue};
+use crate::workload::connection::Connection;
+use crate::workload::reply::{Expected, Failure, Leader, Reply, SeenValue};
 use crate::workload::{Machine, Protocol, Shared, redis};
 
 /// Timeouts of requests. Clients take them in turn.

@@ -14,7 +14,7 @@ use steadfast_cli::client::list::Listing;
 use tokio::task::JoinSet;
 
 use crate::history::{Answer, Call, End, Function, Kind, Mode, Page, Value};
-use crate::workload::connection::{FOREIGN, Reply, number};
+use crate::workload::reply::{FOREIGN, Reply, number};
 use crate::workload::session::Session;
 use crate::workload::{FINAL_ATTEMPTS, FINAL_READERS, Shared};
 

@@ -8,7 +8,8 @@ use rand::{RngExt, SeedableRng};
 use todc_utils::linearizability::history::Action;
 use todc_utils::{History, Specification, WGLChecker};
 
-use crate::checker::linearizable::{Op, Order, Step, decide, minimise, without_unseen};
+use crate::checker::linearizable::{Order, decide, minimise, without_unseen};
+use crate::checker::op::{Op, Step};
 use crate::checker::solvers::{Budget, Search, WitnessError, Zones, search, witness, zones};
 
 /// On a busy machine little may take long.

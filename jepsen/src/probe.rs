@@ -1,4 +1,4 @@
-//! `steadfast jepsen doctor`: which faults this machine can inject, and what the others need.
+//! Finds out which faults this machine can inject.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -6,56 +6,12 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use clap::ValueEnum;
-use steadfast_cli::command::tool::find;
-use steadfast_cli::exit::Exit;
 use tokio::time::Instant;
 
-use crate::command::{CommandError, print};
-use crate::env::system::{FSFREEZE, STRACE, fail_syncs, is_traced};
+use crate::env::system::{FSFREEZE, STRACE, fail_syncs, is_traced, kill_and_wait};
 use crate::env::{Env, EnvError, Kind, Link, NEEDED, Plan, cannot, clock, heal};
 use crate::nemesis::Nemesis;
 use crate::workload::Protocol;
-
-/// The long help text.
-pub const HELP: &str = "\
-Shows which faults can be injected on this machine, and what to install for the others.
-
-Examples:
-  steadfast jepsen doctor
-  sudo steadfast jepsen doctor
-
-As root, it tests them: it creates two network namespaces and two small file systems, cuts a link,
-simulates a power cut, fills and freezes a disk, attaches to a process, and cleans up.
-`steadfast jepsen run` reports and skips unavailable faults, and then exits with 13 at best.";
-
-/// Says what can be broken here.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Doctor {}
-
-impl Doctor {
-    /// Prints a line for each fault.
-    pub(crate) fn run(&self) -> Result<Exit, CommandError> {
-        let found = probe();
-        let kind = best(&found);
-        let mut lines = vec![match &found.netns {
-            None => {
-                "netns          available: a network and a disk of its own for each node".to_owned()
-            }
-            Some(why) => format!("netns          missing: {why}; runs use --env local"),
-        }];
-        lines.push("local          available: loopback and folders".to_owned());
-        for nemesis in Nemesis::value_variants() {
-            let name = nemesis.name();
-            lines.push(match found.missing(*nemesis, kind) {
-                None => format!("{name:<14} available"),
-                Some(why) => format!("{name:<14} missing: {why}"),
-            });
-        }
-        print(&lines.join("\n"));
-        Ok(Exit::Done)
-    }
-}
 
 /// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
@@ -69,29 +25,10 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Finds the program of the nodes, and what can be done here.
-    pub(crate) fn find(asked: Option<Kind>) -> Result<Self, CommandError> {
-        let program = find("steadfast")?;
-        if asked == Some(Kind::Local) {
-            return Ok(Self { kind: Kind::Local, probe: Probe::default(), program });
-        }
-        let probe = probe();
-        if let (Some(why), Some(Kind::Netns)) = (&probe.netns, asked) {
-            let why = format!("--env netns: {why}; `steadfast jepsen doctor` says more");
-            return Err(CommandError::Asked(why));
-        }
-        Ok(Self { kind: best(&probe), probe, program })
-    }
-
     /// Returns why a fault cannot be done there, if it cannot.
     pub fn missing(&self, nemesis: Nemesis) -> Option<String> {
         self.probe.missing(nemesis, self.kind)
     }
-}
-
-/// Returns the default environment.
-fn best(found: &Probe) -> Kind {
-    if found.netns.is_none() { Kind::Netns } else { Kind::Local }
 }
 
 /// How long strace may take to attach.
@@ -126,8 +63,6 @@ impl Probe {
 
 /// Probes this machine by injecting each fault into two namespaces, two disks and a dummy process.
 /// Inside a container, installed tools prove little.
-///
-/// Tries everything that needs privileges.
 pub fn probe() -> Probe {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("this machine can make an event queue and a timer");
@@ -217,11 +152,7 @@ async fn try_tracing() -> Result<(), EnvError> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let traced = is_traced(idle.id());
-    // Both fail only if the child has ended, which is what is wanted.
-    for mut child in tracer.into_iter().chain([idle]) {
-        drop(child.kill());
-        drop(child.wait());
-    }
+    tracer.into_iter().chain([idle]).for_each(kill_and_wait);
     let refused = "strace cannot take hold of a process here: ptrace is not allowed";
     traced.then_some(()).ok_or_else(|| EnvError::new(refused))
 }

@@ -1,0 +1,422 @@
+//! `steadfast jepsen mutants`: hunts each mutant of [`MATRIX`], and runs the controls.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::json;
+use steadfast_cli::command::Globals;
+use steadfast_cli::exit::Exit;
+use steadfast_cli::output::style::Format;
+use tokio::time::Instant;
+
+use super::doctor::find_setup;
+use super::run::{run_interruptibly, time};
+use super::{CommandError, check, print, say};
+use crate::checker::{Results, Verdict};
+use crate::env::Kind;
+use crate::mutants::{BY_TEST, Cell, ENV, Expected, MATRIX, names};
+use crate::nemesis::Nemesis;
+use crate::probe::Setup;
+use crate::run::{self, Options, Outcome};
+
+/// The fault-free time before the first fault.
+const HEALTHY: Duration = Duration::from_secs(1);
+const NODES: u32 = 3;
+
+/// The result of one run.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct HuntResult {
+    /// What caught it, and how. Empty: nothing did.
+    pub by: Vec<String>,
+    /// Whether all is proven right.
+    pub green: bool,
+    /// Why not, if nothing was caught either.
+    pub unknown: Option<String>,
+    /// How long it took, in seconds, from an empty folder to the verdict.
+    pub took_s: f64,
+    /// The run's folder.
+    pub folder: PathBuf,
+}
+
+impl Cell {
+    /// Returns the faults that cannot be done there, and why.
+    pub fn missing(&self, setup: &Setup) -> Option<String> {
+        let kinds = self.schedule(NODES, 0).kinds();
+        kinds.into_iter().find_map(|nemesis| {
+            setup.missing(nemesis).map(|why| format!("{} {why}", nemesis.name()))
+        })
+    }
+
+    /// Runs it once, with mutant or unmodified nodes. A run that does not end catches nothing.
+    async fn hunt(
+        &self,
+        setup: &Setup,
+        mutant: bool,
+        seed: u64,
+        folder: &Path,
+    ) -> Result<HuntResult, CommandError> {
+        let began = Instant::now();
+        fs::create_dir_all(folder)
+            .map_err(|source| CommandError::Io { path: folder.to_owned(), source })?;
+        let options = self.options(setup, mutant, seed, folder);
+        let outcome = run::run(&options).await?;
+        let found = HuntResult::of(folder, &outcome)?;
+        Ok(HuntResult { took_s: began.elapsed().as_secs_f64(), ..found })
+    }
+
+    fn options(&self, setup: &Setup, mutant: bool, seed: u64, folder: &Path) -> Options {
+        let schedule = self.schedule(NODES, seed);
+        let named = mutant.then_some((ENV, self.mutant));
+        let environment = self.settings.iter().copied().chain(named);
+        Options {
+            nemeses: schedule.kinds(),
+            nodes: NODES,
+            shards: self.shards,
+            concurrency: self.clients,
+            time: Duration::from_secs(self.time_s),
+            environment: environment.map(|(name, value)| (name.into(), value.into())).collect(),
+            healthy: HEALTHY,
+            // A journal that commits by itself would save what nobody synced.
+            commit_s: (setup.kind == Kind::Netns).then_some(300),
+            schedule: Some(schedule),
+            ..Options::new(setup.clone(), self.workload, seed, folder.to_owned())
+        }
+    }
+}
+
+impl HuntResult {
+    /// Checks a run as `jepsen run` does: by what it was asked for, down to the mark of its end.
+    pub(crate) fn of(folder: &Path, outcome: &Outcome) -> Result<Self, CommandError> {
+        let (_, _, results) = check::check_folder(folder)?;
+        let by = caught(&results, outcome);
+        let green = by.is_empty() && results.verdict == Verdict::Valid;
+        let unknown = match results.verdict {
+            Verdict::Unknown(why) if by.is_empty() => Some(why),
+            Verdict::Valid | Verdict::Invalid(_) | Verdict::Unknown(_) => None,
+        };
+        Ok(Self { by, green, unknown, took_s: 0.0, folder: folder.to_owned() })
+    }
+}
+
+/// Returns what shows that a cluster is broken.
+fn caught(results: &Results, outcome: &Outcome) -> Vec<String> {
+    let mut by = Vec::new();
+    for finding in &results.findings {
+        if let Verdict::Invalid(found) = &finding.verdict {
+            by.push(format!("{}: {}", finding.checker, found.why));
+        }
+    }
+    for (name, tally) in &outcome.faults {
+        if Nemesis::must_end(name) && tally.bit < tally.tried {
+            by.push(format!("{name}: the node went on"));
+        }
+    }
+    by.extend(outcome.panics.iter().take(1).map(|line| format!("panicked: {line}")));
+    by.extend(outcome.ended.first().map(|line| format!("ended: {line}")));
+    if !outcome.served() {
+        by.push("not every node served again".to_owned());
+    }
+    by
+}
+
+/// The long help text.
+pub const HELP: &str = "\
+Runs clusters with one deliberate bug each and shows which check catches it. Then runs control
+clusters under the same faults, which must pass.
+
+Examples:
+  cargo build --features mutants
+  sudo target/debug/steadfast jepsen mutants
+  target/debug/steadfast jepsen mutants --id ack-before-quorum --id follower-read --control 2
+
+Requires a build with the mutants feature.
+
+Durability mutants are tested twice: power cuts must catch them, and kill -9 must not.
+
+Each run has its own directory and report, and can be replayed:
+  STEADFAST_MUTANT=no-read-index steadfast jepsen run --schedule FOLDER/schedule.json
+
+Exits with 0 if every mutant was caught as expected and every control run passed, 11 if not, and 13
+if some mutants could not be tested here or nothing ran.";
+
+/// Maximum control runs: one with insufficient coverage is repeated, as in `test-all`.
+const CONTROL_RUNS_MAX: usize = 2;
+
+/// The matrix, and what is caught.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Mutants {
+    /// Test only this mutant; repeatable [default: all]
+    #[arg(long, value_name = "NAME", value_parser = known)]
+    id: Vec<String>,
+
+    /// Node environment [default: netns if `doctor` reports it available]
+    #[arg(long, value_name = "NAME")]
+    env: Option<Kind>,
+
+    /// Time limit per mutant across runs, such as 90s
+    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = time)]
+    budget: Duration,
+
+    /// Number of control runs without a mutant
+    #[arg(long, value_name = "COUNT", default_value = "20")]
+    control: usize,
+
+    /// Seed of the first run, incremented for each run
+    #[arg(long, value_name = "NUMBER", default_value = "1")]
+    seed: u64,
+
+    /// Output directory, which must be empty or absent [default: a new one in jepsen-runs]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+/// A line of the table.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct Row {
+    mutant: &'static str,
+    faults: String,
+    /// Whether it is as it must be; `None`: nobody knows.
+    good: Option<bool>,
+    said: String,
+    by: Vec<String>,
+    pub(crate) runs: usize,
+    took_s: f64,
+    folder: Option<PathBuf>,
+}
+
+impl Mutants {
+    pub(crate) fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+        let setup = find_setup(self.env)?;
+        check_built(&setup.program)?;
+        let folder = super::run::folder(self.dir.as_deref(), "mutants", self.seed)
+            .map_err(CommandError::Asked)?;
+        say(&format!("seed {}, in {}", self.seed, folder.display()));
+        let rows = run_interruptibly(async { Ok(self.hunt_all(&setup, &folder).await) })?;
+        let text = serde_json::to_vec_pretty(&json!({ "rows": rows })).expect("it becomes JSON");
+        check::write(folder.join("mutants.json"), &text)?;
+        if globals.output == Format::Json {
+            print(&String::from_utf8_lossy(&text));
+        } else {
+            print(&table(&rows));
+        }
+        say(&format!("all of it: {}", folder.join("mutants.json").display()));
+        Ok(exit(&rows))
+    }
+
+    async fn hunt_all(&self, setup: &Setup, folder: &Path) -> Vec<Row> {
+        let meant = |name: &str| self.id.is_empty() || self.id.iter().any(|id| id == name);
+        let mut seed = self.seed;
+        let mut rows = Vec::new();
+        let cells: Vec<&Cell> = MATRIX.iter().filter(|cell| meant(cell.mutant)).collect();
+        for cell in &cells {
+            let row = self.hunt(cell, setup, folder, &mut seed).await;
+            say(&line(&row));
+            rows.push(row);
+        }
+        for (mutant, why, test) in BY_TEST.iter().filter(|(name, ..)| meant(name)) {
+            let said = format!("not hunted: {why}; the test {test} fails for it");
+            rows.push(Row::not_hunted(mutant, "-".to_owned(), Some(true), &said));
+        }
+        let usable = cells.iter().filter(|cell| cell.missing(setup).is_none());
+        for (number, cell) in usable.cycle().take(self.control).enumerate() {
+            let row = control(cell, setup, folder, number + 1, &mut seed).await;
+            say(&line(&row));
+            rows.push(row);
+        }
+        rows
+    }
+
+    /// Hunts a mutant until it is caught or its time is up.
+    async fn hunt(&self, cell: &Cell, setup: &Setup, folder: &Path, seed: &mut u64) -> Row {
+        let faults = faults(cell);
+        if let Some(why) = cell.missing(setup) {
+            return Row::not_hunted(cell.mutant, faults, None, &format!("skipped: {why}"));
+        }
+        let began = Instant::now();
+        let mut row = Row::not_hunted(cell.mutant, faults, None, "not caught");
+        loop {
+            row.runs += 1;
+            let name = match cell.expected {
+                Expected::Caught(_) => format!("{}-{seed}", cell.mutant),
+                Expected::Missed => format!("{}-kill-{seed}", cell.mutant),
+            };
+            match cell.hunt(setup, true, *seed, &folder.join(name)).await {
+                Ok(found) => row.note(cell.expected, found),
+                Err(error) => row.said = format!("the run failed: {error}"),
+            }
+            *seed += 1;
+            row.took_s = began.elapsed().as_secs_f64();
+            // Repeat if another run fits in the time. A mutant that must be missed runs only once.
+            let runs = u32::try_from(row.runs).unwrap_or(u32::MAX);
+            let fits = began.elapsed() + began.elapsed() / runs <= self.budget;
+            if row.good == Some(true) || cell.expected == Expected::Missed || !fits {
+                return row;
+            }
+        }
+    }
+}
+
+/// Runs a cell's faults on unmodified nodes, repeating with another seed if coverage is insufficient.
+async fn control(cell: &Cell, setup: &Setup, folder: &Path, number: usize, seed: &mut u64) -> Row {
+    let mut row = Row::not_hunted("none", faults(cell), None, "");
+    while row.runs < CONTROL_RUNS_MAX && row.good.is_none() {
+        row.runs += 1;
+        let name = format!("control-{number}-{}-{seed}", cell.mutant);
+        let found = cell.hunt(setup, false, *seed, &folder.join(name)).await;
+        *seed += 1;
+        match found {
+            Ok(found) => row.note_control(found),
+            Err(error) => {
+                row.said = format!("the run failed: {error}");
+                break;
+            }
+        }
+    }
+    row
+}
+
+impl Row {
+    pub(crate) fn not_hunted(
+        mutant: &'static str,
+        faults: String,
+        good: Option<bool>,
+        said: &str,
+    ) -> Self {
+        let (said, by) = (said.to_owned(), Vec::new());
+        Self { mutant, faults, good, said, by, runs: 0, took_s: 0.0, folder: None }
+    }
+
+    fn note(&mut self, expected: Expected, found: HuntResult) {
+        let caught = !found.by.is_empty();
+        (self.good, self.said) = match (expected, caught) {
+            (Expected::Caught(_), true) => (Some(true), "caught".to_owned()),
+            (Expected::Caught(_), false) => (Some(false), "NOT CAUGHT".to_owned()),
+            (Expected::Missed, true) => (Some(false), "caught, and should not be".to_owned()),
+            (Expected::Missed, false) => match &found.unknown {
+                Some(why) => (None, format!("unknown: {why}")),
+                None => (Some(true), "not caught, as expected".to_owned()),
+            },
+        };
+        (self.by, self.folder) = (found.by, Some(found.folder));
+    }
+
+    fn note_control(&mut self, found: HuntResult) {
+        (self.good, self.said) = match (&found.unknown, found.green) {
+            (_, true) => (Some(true), "green".to_owned()),
+            (Some(why), false) => (None, format!("unknown: {why}")),
+            (None, false) => (Some(false), "NOT GREEN".to_owned()),
+        };
+        self.took_s += found.took_s;
+        (self.by, self.folder) = (found.by, Some(found.folder));
+    }
+}
+
+/// Returns the kinds of a cell's faults.
+fn faults(cell: &Cell) -> String {
+    let kinds = cell.schedule(3, 1).kinds();
+    kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",")
+}
+
+/// Rejects a binary built without mutants.
+fn check_built(program: &Path) -> Result<(), CommandError> {
+    // Given an unknown mutant, a build with mutants lists them and exits.
+    let asked = Command::new(program)
+        .args(["start", "--data", "/nonexistent/steadfast"])
+        .env(ENV, "?")
+        .output()
+        .map_err(|source| CommandError::Io { path: program.to_owned(), source })?;
+    if String::from_utf8_lossy(&asked.stderr).contains("there is no mutant") {
+        return Ok(());
+    }
+    Err(CommandError::Asked(format!(
+        "this build ({}) cannot be broken on purpose: build one by `cargo build --features mutants` \
+         and run `target/debug/steadfast jepsen mutants`",
+        program.display()
+    )))
+}
+
+fn known(name: &str) -> Result<String, String> {
+    let names = names();
+    if names.contains(name) {
+        return Ok(name.to_owned());
+    }
+    let names: Vec<_> = names.into_iter().collect();
+    Err(format!("there is no mutant \"{name}\"; there are {}", names.join(", ")))
+}
+
+/// Where nothing was started nothing was shown.
+pub(crate) fn exit(rows: &[Row]) -> Exit {
+    let is_nothing = rows.iter().all(|row| row.runs == 0);
+    if rows.iter().any(|row| row.good == Some(false)) {
+        Exit::Violation
+    } else if is_nothing || rows.iter().any(|row| row.good.is_none()) {
+        Exit::Undecided
+    } else {
+        Exit::Done
+    }
+}
+
+fn line(row: &Row) -> String {
+    let took = if row.runs == 0 { "-".to_owned() } else { format!("{:.0} s", row.took_s) };
+    let by = row.by.first().map_or_else(String::new, |by| format!("  {by}"));
+    let (mutant, faults) = (row.mutant, &row.faults);
+    format!("{mutant:<23} {faults:<30} {took:>6} {:>2} {}{by}", row.runs, row.said)
+}
+
+fn table(rows: &[Row]) -> String {
+    let head = format!("{:<23} {:<30} {:>6} {:>2} came of it", "mutant", "faults", "took", "in");
+    let lines = rows.iter().map(line);
+    let good = |row: &&Row| row.good == Some(true);
+    let (controls, mutants): (Vec<&Row>, Vec<&Row>) =
+        rows.iter().partition(|row| row.mutant == "none");
+    let end = format!(
+        "{} of {} hunts as they must be; {} of {} controls green",
+        mutants.iter().copied().filter(good).count(),
+        mutants.len(),
+        controls.iter().copied().filter(good).count(),
+        controls.len()
+    );
+    std::iter::once(head).chain(lines).chain([end]).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::run::folder;
+
+    #[test]
+    fn control_run_is_checked_against_its_options() {
+        let dir = tempfile::tempdir().expect("there is room for a folder");
+        let mut lines = String::new();
+        for index in 0..200 {
+            let kind = if index % 2 == 0 { "invoke" } else { "ok" };
+            let facts = if index % 2 == 0 { "" } else { r#","shard":1,"applied":0"# };
+            let read = r#""f":"read","key":"k","mode":"linearizable","value":null"#;
+            let line =
+                format!(r#"{{"index":{index},"time":{index},"process":1,"type":"{kind}",{read}"#);
+            lines += &format!("{line}{facts}}}\n");
+        }
+        // The key that was only ever absent needs a version somewhere for the certificate.
+        lines += "{\"index\":200,\"time\":200,\"process\":1,\"type\":\"invoke\",\"f\":\"write\",\"key\":\"k\",\"value\":7}\n";
+        lines += "{\"index\":201,\"time\":201,\"process\":1,\"type\":\"ok\",\"f\":\"write\",\"key\":\"k\",\"value\":7,\"shard\":1,\"revision\":1,\"applied\":1}\n";
+        let put = |name: &str, text: &str| {
+            fs::write(dir.path().join(name), text).expect("there is room for a file");
+        };
+        put(folder::HISTORY, &lines);
+        let green = || HuntResult::of(dir.path(), &Outcome::default()).expect("it is checked");
+        assert!(green().green, "{:?}", green());
+        for (asked, missed) in [
+            (r#"{"minima":{"ended":true}}"#, "it lacks the mark of its end"),
+            (r#"{"minima":{"shards":2}}"#, "acknowledged by shard 2"),
+            (r#"{"minima":{"modes":["lease"]}}"#, "answered lease reads"),
+            (r#"{"minima":{"faults":{"kill":1}}}"#, "kill with evidence"),
+        ] {
+            put(folder::SETTINGS, asked);
+            let found = green();
+            let why = found.unknown.expect("it is not green");
+            assert!(!found.green && found.by.is_empty() && why.contains(missed), "{why}");
+        }
+    }
+}
