@@ -7,11 +7,9 @@ use rustix::time::{ClockId, clock_gettime};
 /// A moment of the system's monotonic clock, or a length of time, in nanoseconds.
 pub(crate) type Nanos = u64;
 
-/// One of them.
 pub(crate) const SECOND: Nanos = 1_000_000_000;
 pub(crate) const MILLISECOND: Nanos = 1_000_000;
 
-/// Returns what time it is.
 pub(crate) fn now() -> Nanos {
     read(ClockId::Monotonic)
 }
@@ -31,12 +29,10 @@ fn read(clock: ClockId) -> Nanos {
     time.tv_sec.cast_unsigned() * SECOND + time.tv_nsec.cast_unsigned()
 }
 
-/// Returns a length of time in nanoseconds.
 pub(crate) fn nanos(duration: Duration) -> Nanos {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Returns how many seconds that is.
 pub(crate) fn seconds(nanos: Nanos) -> f64 {
     nanos as f64 / SECOND as f64
 }

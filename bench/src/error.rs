@@ -11,7 +11,6 @@ pub(crate) struct BenchError {
 }
 
 impl BenchError {
-    /// A usage error.
     pub(crate) fn usage(what: impl Into<String>, next: impl Into<String>) -> Self {
         Self { what: what.into(), next: next.into(), exit: Exit::Usage }
     }

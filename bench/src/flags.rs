@@ -17,7 +17,6 @@ use crate::target::{Route, Target, read_tls};
 use crate::units::{self, grouped};
 use crate::wire::{Protocol, Shape};
 
-/// The long help text.
 pub(crate) const HELP: &str = "\
 Measures a cluster's throughput and latency under load.
 
@@ -36,7 +35,6 @@ time, so a stall shows in every request it delays.
 Keys are named bench: plus ten digits. They are preloaded, and not deleted afterwards. Every
 response is verified, including each byte read. Failures are reported by kind and cause exit code 1.";
 
-/// Maximum clients, requests at a time, and threads.
 const CONNECTIONS_MAX: u64 = 50_000;
 const DEPTH_MAX: u64 = 10_000;
 const THREADS_MAX: u64 = 256;
@@ -242,7 +240,6 @@ fn no_page(path: &Path, error: &std::io::Error) -> BenchError {
     BenchError::usage(what, "choose another file with --report FILE")
 }
 
-/// Prints progress to standard error.
 pub(crate) fn say(text: &str) {
     let mut stderr = std::io::stderr().lock();
     drop(stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush()));

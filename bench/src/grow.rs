@@ -15,7 +15,6 @@ use crate::target::Route;
 use crate::units::{self, digits3, grouped};
 use crate::wire::Protocol;
 
-/// The long help text.
 pub(crate) const HELP: &str = "\
 Fills a cluster in steps, measuring resource use and performance after each.
 
@@ -32,7 +31,6 @@ effect of snapshots on latency. Finally, one node is restarted.";
 const CONNECTIONS: usize = 64;
 /// How many keys the first step has, at most: how a cluster answers that is almost empty.
 const FIRST_STEP: u64 = 100_000;
-/// Warm-up before each measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The flags of `steadfast bench grow`.
@@ -188,12 +186,10 @@ impl Flags {
 }
 
 impl Growth {
-    /// Returns how many requests failed.
     pub(crate) fn failed(&self) -> u64 {
         self.steps.iter().map(|step| step.failed).sum()
     }
 
-    /// Renders it as text.
     pub(crate) fn to_text(&self) -> String {
         let latency = |us: f64| units::latency(units::whole(us * 1e3));
         let rate = |rate: f64| grouped(units::whole(rate));

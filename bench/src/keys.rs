@@ -11,21 +11,16 @@ use steadfast_cli::api::slot;
 
 use crate::units::{self, grouped};
 
-/// What every key begins with.
 pub(crate) const PREFIX: &str = "bench:";
-/// How many digits follow.
 pub(crate) const DIGITS: usize = 10;
-/// Maximum keys that there may be.
 pub(crate) const COUNT_MAX: u64 = 1_000_000_000;
 /// Larger than [`COUNT_MAX`] and prime, so that multiplying by it modulo any count leaves out no key.
 const SCATTER: u64 = 2_654_435_761;
 /// Maximum draws to find a key that a given node leads; far more than needed if it leads any.
 const DRAWS_MAX: usize = 10_000;
 
-/// The digits of a key's number.
 pub(crate) type Digits = [u8; DIGITS];
 
-/// Returns the digits of the key with this number.
 pub(crate) fn digits(mut number: u64) -> Digits {
     let mut digits = [b'0'; DIGITS];
     for digit in digits.iter_mut().rev() {
@@ -35,7 +30,6 @@ pub(crate) fn digits(mut number: u64) -> Digits {
     digits
 }
 
-/// Returns the slot of a key.
 pub(crate) fn slot(digits: &Digits) -> u16 {
     let mut name = [0; PREFIX.len() + DIGITS];
     name[..PREFIX.len()].copy_from_slice(PREFIX.as_bytes());
@@ -82,7 +76,6 @@ pub(crate) enum Keys {
     Uniform(u64),
     /// Some are asked for far more often.
     Zipf(Zipf),
-    /// Each comes once.
     InOrder(InOrder),
 }
 
@@ -197,7 +190,6 @@ pub(crate) struct Zipf {
 }
 
 impl Zipf {
-    /// Returns what draws from `count` keys.
     pub(crate) fn new(count: u64, exponent: f64) -> Self {
         let mut zipf = Self { count, exponent, area: (0.0, 0.0), sure: 0.0 };
         zipf.area = (zipf.integral(1.5) - 1.0, zipf.integral(count as f64 + 0.5));

@@ -160,7 +160,6 @@ fn exit(failed: u64, is_cut: bool) -> Exit {
     if failed == 0 && !is_cut { Exit::Done } else { Exit::Unexpected }
 }
 
-/// Prints a result.
 fn print(
     format: Format,
     result: &impl Serialize,

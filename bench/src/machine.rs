@@ -13,7 +13,6 @@ pub(crate) struct Machine {
 /// What processes took.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Usage {
-    /// Processor time, in seconds.
     pub(crate) cpu_s: f64,
     /// Bytes that they caused to be written to devices.
     pub(crate) written: u64,
@@ -64,7 +63,6 @@ impl Usage {
         Ok(sum)
     }
 
-    /// Returns what was taken since `then`.
     pub(crate) fn since(self, then: Self) -> Self {
         Self {
             cpu_s: self.cpu_s - then.cpu_s,

@@ -25,7 +25,6 @@ pub(crate) struct Tally {
     pub(crate) writes: Histogram<u64>,
     /// How many of the reads found no key, where that may be.
     pub(crate) absent: u64,
-    /// Failures by kind.
     pub(crate) failures: BTreeMap<String, Failure>,
     /// Correct responses before the measurement began.
     pub(crate) warmed_up: u64,
@@ -33,7 +32,6 @@ pub(crate) struct Tally {
     pub(crate) last: Nanos,
 }
 
-/// Failures of one kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) count: u64,
@@ -53,14 +51,12 @@ impl Tally {
         }
     }
 
-    /// Counts a correct response.
     pub(crate) fn answered(&mut self, writes: bool, latency: Nanos, now: Nanos) {
         let latencies = if writes { &mut self.writes } else { &mut self.reads };
         latencies.saturating_record(latency);
         self.last = now;
     }
 
-    /// Counts failures.
     pub(crate) fn failed(&mut self, wrong: &Wrong, count: u64) {
         if count == 0 {
             return;
@@ -75,7 +71,6 @@ impl Tally {
         failure.count += count;
     }
 
-    /// Adds what another one counted.
     pub(crate) fn add(&mut self, other: &Self) {
         let same = "all have the same bounds";
         self.reads.add(&other.reads).expect(same);
@@ -88,7 +83,6 @@ impl Tally {
         }
     }
 
-    /// Forgets everything.
     pub(crate) fn clear(&mut self) {
         self.reads.reset();
         self.writes.reset();

@@ -22,9 +22,7 @@ use crate::wire::http::{self, OTHER_VALUE};
 use crate::wire::redis::{self, Reply};
 use crate::wire::{Asked, Garbage, Protocol, Shape, Verdict, Wire};
 
-/// Timeout for setup requests.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;
 
 /// Where requests go.
@@ -37,7 +35,6 @@ pub(crate) enum Route {
     Leader,
 }
 
-/// A server.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     /// `host:port`, as it was typed.
@@ -304,7 +301,6 @@ fn silent(who: &str, why: &str) -> BenchError {
 /// Slots, and the name of the server that leads them.
 type Led = Vec<(RangeInclusive<u16>, String)>;
 
-/// Asks servers who leads what.
 fn ask_leaders(endpoints: &[Endpoint], shape: &Shape) -> Result<Led, String> {
     let token = shape.token.as_deref();
     match shape.protocol {
@@ -344,7 +340,6 @@ fn steadfast_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led,
     if led.is_empty() { Err("the cluster has no shards yet".to_owned()) } else { Ok(led) }
 }
 
-/// Asks members of etcd which of them leads.
 fn etcd_leader(endpoints: &[Endpoint], token: Option<&str>) -> Result<String, String> {
     let mut why = "none of them is the leader; list all members".to_owned();
     for endpoint in endpoints {

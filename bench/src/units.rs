@@ -62,19 +62,16 @@ pub(crate) fn rate(text: &str) -> Result<f64, String> {
     rate.ok_or_else(|| format!("it must be above 0 and at most {RATE_MAX} requests per second"))
 }
 
-/// Reads a part of a whole.
 pub(crate) fn share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
     share.ok_or_else(|| "use a number from 0 to 1, such as 0.95".to_owned())
 }
 
-/// Reads the exponent of Zipf's law.
 pub(crate) fn exponent(text: &str) -> Result<f64, String> {
     let exponent = text.parse().ok().filter(|it: &f64| 0.0 < *it && *it <= EXPONENT_MAX);
     exponent.ok_or_else(|| format!("it must be above 0 and at most {EXPONENT_MAX}, such as 0.99"))
 }
 
-/// Reads the size of a value.
 pub(crate) fn value_size(text: &str) -> Result<usize, String> {
     let is_good = |size: &usize| (1..=VALUE_BYTES_MAX).contains(size);
     let bound = || "a value must be 1 byte to 16MiB".to_owned();

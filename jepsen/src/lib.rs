@@ -19,12 +19,14 @@
 
 pub mod checker;
 pub mod command;
-pub mod env;
+mod env;
 pub mod history;
 pub mod mutants;
-pub mod nemesis;
-pub mod observer;
-pub mod probe;
-pub mod report;
-pub mod run;
-pub mod workload;
+mod nemesis;
+mod observer;
+mod probe;
+mod report;
+mod run;
+mod workload;
+
+pub use env::clock::Clock;

@@ -39,23 +39,21 @@ use Workload::{Bank, Register, Set};
 pub const ENV: &str = "STEADFAST_MUTANT";
 
 /// The setting that says how long a lease is.
-pub const ELECTION_MS_MAX: &str = "STEADFAST_ELECTION_MS_MAX";
+pub(crate) const ELECTION_MS_MAX: &str = "STEADFAST_ELECTION_MS_MAX";
 
 /// How many clients there are as a rule.
 const CLIENTS: usize = 15;
 
-/// What is broken.
 #[derive(Clone, Copy, Debug)]
-pub enum Faults {
+pub(crate) enum Faults {
     /// Faults of these kinds, drawn from the seed.
     Drawn(&'static [Nemesis]),
     /// A fixed sequence with this period in milliseconds: start, duration, fault, target.
     Laid(u64, &'static [(u64, u64, Nemesis, Target)]),
 }
 
-/// What is to come of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub(crate) enum Expected {
     /// It is caught: by one of these, as a rule.
     Caught(&'static str),
     /// It is not: `kill -9` takes nothing from a disk.
@@ -64,23 +62,15 @@ pub enum Expected {
 
 /// One test of a mutant.
 #[derive(Clone, Copy, Debug)]
-pub struct Cell {
-    /// Which mutant.
-    pub mutant: &'static str,
-    /// What is to come of it.
-    pub expected: Expected,
-    /// What clients do.
-    pub workload: Workload,
-    /// What is broken.
-    pub faults: Faults,
-    /// How long things break, in seconds.
-    pub time_s: u64,
-    /// How many shards.
-    pub shards: u32,
-    /// How many clients.
-    pub clients: usize,
-    /// Settings of the nodes.
-    pub settings: &'static [(&'static str, &'static str)],
+pub(crate) struct Cell {
+    pub(crate) mutant: &'static str,
+    pub(crate) expected: Expected,
+    pub(crate) workload: Workload,
+    pub(crate) faults: Faults,
+    pub(crate) time_s: u64,
+    pub(crate) shards: u32,
+    pub(crate) clients: usize,
+    pub(crate) settings: &'static [(&'static str, &'static str)],
 }
 
 const fn cell(mutant: &'static str, by: &'static str, workload: Workload, faults: Faults) -> Cell {
@@ -106,8 +96,7 @@ impl Cell {
         Self { expected: Expected::Missed, ..self }
     }
 
-    /// Returns what is to be done when.
-    pub fn schedule(&self, nodes: u32, seed: u64) -> Schedule {
+    pub(crate) fn schedule(&self, nodes: u32, seed: u64) -> Schedule {
         let main_ms = self.time_s * 1000;
         match self.faults {
             Faults::Drawn(kinds) => Schedule::draw(kinds, nodes, self.shards, main_ms, seed),
@@ -168,7 +157,7 @@ const VOTER_DIES: Faults = Faults::Laid(9000, &forgets_a_vote(Kill));
 ///
 /// Faults are random where any of a kind will do. If a bug shows only for one order of events, the
 /// schedule is fixed and the seed affects only the clients.
-pub const MATRIX: &[Cell] = &[
+pub(crate) const MATRIX: &[Cell] = &[
     cell("follower-read", "linearizable", Register, LEADER_ISOLATED),
     cell("no-read-index", "linearizable", Register, LEADER_ISOLATED),
     // One shard, because a page needs the leaders of all.
@@ -235,7 +224,7 @@ pub const MATRIX: &[Cell] = &[
 
 /// Mutants that clients do not see, why not, and the test that fails for them: under
 /// `STEADFAST_MUTANT=NAME cargo test -p steadfast-raft --features mutants TEST`.
-pub const BY_TEST: &[(&str, &str, &str)] = &[
+pub(crate) const BY_TEST: &[(&str, &str, &str)] = &[
     (
         "no-directory-fsync",
         "ext4 keeps a name with the next fsync of any file, which comes before anybody relies on it",

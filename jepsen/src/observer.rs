@@ -14,29 +14,25 @@ use tokio::time::{Instant, timeout};
 use crate::history::{Recorder, Replica};
 use crate::workload::{self, Machine};
 
-/// Timeout for a node's view.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
-/// Interval between polls of the nodes' identities.
 const IDENTITY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Asks nodes.
 #[derive(Clone, Debug)]
-pub struct Observer {
+pub(crate) struct Observer {
     client: Client,
 }
 
 /// A node and the endpoint that it answered at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Located {
-    /// Its id in the cluster.
-    pub node: u32,
+pub(crate) struct Located {
+    pub(crate) node: u32,
     /// The place of its endpoint among those that were asked, from 0.
-    pub place: usize,
+    pub(crate) place: usize,
 }
 
 impl Observer {
     /// Returns one that asks at these endpoints, with this token.
-    pub fn new(endpoints: &[String], token: Option<&Token>) -> Result<Self, ClientError> {
+    pub(crate) fn new(endpoints: &[String], token: Option<&Token>) -> Result<Self, ClientError> {
         Ok(Self { client: workload::client(endpoints, Some(VIEW_TIMEOUT), token)? })
     }
 
@@ -59,14 +55,14 @@ impl Observer {
 
     /// Learns which node runs on which machine. `machines` is in endpoint order; an unresponsive
     /// one keeps its last id.
-    pub async fn learn_nodes(&self, machines: &[Machine]) {
+    pub(crate) async fn learn_nodes(&self, machines: &[Machine]) {
         for (place, view) in self.views().await {
             machines[place].set_node(view.node.filter(|_| view.cluster.is_some()));
         }
     }
 
     /// Does so again and again, until dropped.
-    pub async fn watch_nodes(&self, machines: &[Machine]) -> Infallible {
+    pub(crate) async fn watch_nodes(&self, machines: &[Machine]) -> Infallible {
         loop {
             tokio::time::sleep(IDENTITY_INTERVAL).await;
             self.learn_nodes(machines).await;
@@ -74,12 +70,12 @@ impl Observer {
     }
 
     /// Returns the node that leads a shard: of several that say so the one in the highest term.
-    pub async fn leader(&self, shard: u32) -> Option<Located> {
+    pub(crate) async fn leader(&self, shard: u32) -> Option<Located> {
         self.find(shard, Role::Leader).await
     }
 
     /// Returns a node that follows whoever leads a shard, as far as nodes know, in the highest term.
-    pub async fn follower(&self, shard: u32) -> Option<Located> {
+    pub(crate) async fn follower(&self, shard: u32) -> Option<Located> {
         self.find(shard, Role::Follower).await
     }
 
@@ -94,7 +90,7 @@ impl Observer {
 
     /// Returns each shard's voters according to its leader, or else a node with the highest term:
     /// others may not know of a move yet.
-    pub async fn voters(&self) -> BTreeMap<u32, BTreeSet<u32>> {
+    pub(crate) async fn voters(&self) -> BTreeMap<u32, BTreeSet<u32>> {
         let views = self.views().await;
         let mut heard: BTreeMap<u32, _> = BTreeMap::new();
         for shard in views.iter().flat_map(|(_, view)| &view.shards) {
@@ -110,7 +106,7 @@ impl Observer {
 
     /// Returns whether every machine answers, all nodes of the cluster but `out` are on them and ready, and
     /// every shard is led.
-    pub async fn is_healthy(&self, out: usize) -> bool {
+    pub(crate) async fn is_healthy(&self, out: usize) -> bool {
         let views = self.views().await;
         let members: Vec<_> = views.iter().filter(|(_, view)| view.cluster.is_some()).collect();
         let is_ready = |view: &ClusterView| {
@@ -131,7 +127,6 @@ fn term(text: &str) -> (u64, u64) {
 
 /// Polling interval during faults, one shard at a time.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// Polling interval at the end.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long all shards together may take to come to the same entry in the end.
 const SETTLE_MAX: Duration = Duration::from_secs(30);

@@ -15,38 +15,35 @@ use crate::workload::Protocol;
 
 /// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
-pub struct Setup {
-    /// Where.
-    pub kind: Kind,
+pub(crate) struct Setup {
+    pub(crate) kind: Kind,
     /// What cannot be broken there.
-    pub probe: Probe,
-    /// The program.
-    pub program: PathBuf,
+    pub(crate) probe: Probe,
+    pub(crate) program: PathBuf,
 }
 
 impl Setup {
     /// Returns why a fault cannot be done there, if it cannot.
-    pub fn missing(&self, nemesis: Nemesis) -> Option<String> {
+    pub(crate) fn missing(&self, nemesis: Nemesis) -> Option<String> {
         self.probe.missing(nemesis, self.kind)
     }
 }
 
-/// How long strace may take to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What cannot be done here, and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Probe {
+pub(crate) struct Probe {
     /// Why nodes cannot have namespaces and disks of their own.
-    pub netns: Option<String>,
+    pub(crate) netns: Option<String>,
     /// Why a fault cannot be done where they have.
-    pub faults: BTreeMap<Nemesis, String>,
+    pub(crate) faults: BTreeMap<Nemesis, String>,
 }
 
 impl Probe {
     /// Returns why a fault cannot be done there, if it cannot.
-    pub fn missing(&self, nemesis: Nemesis, kind: Kind) -> Option<String> {
+    pub(crate) fn missing(&self, nemesis: Nemesis, kind: Kind) -> Option<String> {
         if nemesis.needs_clock() {
             return clock::library().err().map(|missing| missing.to_string());
         }
@@ -63,7 +60,7 @@ impl Probe {
 
 /// Probes this machine by injecting each fault into two namespaces, two disks and a dummy process.
 /// Inside a container, installed tools prove little.
-pub fn probe() -> Probe {
+pub(crate) fn probe() -> Probe {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("this machine can make an event queue and a timer");
     let mut found = Probe::default();

@@ -12,7 +12,7 @@ use crate::history::{Account, Fault, Function, History, Operation, Outcome, Valu
 const STYLE: &str = include_str!("report.css");
 
 /// Returns the page. `run` is what the run wrote of itself, or null.
-pub fn html(history: &History, results: &Results, run: &serde_json::Value) -> String {
+pub(crate) fn html(history: &History, results: &Results, run: &serde_json::Value) -> String {
     let faults = faults(history);
     let word = results.verdict.word();
     let (summary, about) = (summary(history, &faults), about(run));
@@ -167,7 +167,6 @@ fn node_names(fault: &Fault) -> String {
     fault.nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ")
 }
 
-/// How many points a curve has.
 const POINTS: u64 = 120;
 /// How many operations the picture of all clients shows at most.
 const BARS_MAX: usize = 4_000;
@@ -355,7 +354,7 @@ fn seconds(ns: u64) -> f64 {
 }
 
 /// Returns an operation as one line.
-pub fn describe(history: &History, operation: &Operation) -> String {
+pub(crate) fn describe(history: &History, operation: &Operation) -> String {
     let key = operation.key.map_or("", |key| history.key(key));
     let (asked, seen) = (value(&operation.value), operation.answer().map(|it| value(&it.value)));
     let what = match operation.function {
@@ -404,7 +403,7 @@ pub fn describe(history: &History, operation: &Operation) -> String {
 }
 
 /// Returns a value in few words.
-pub fn value(value: &Value) -> String {
+pub(crate) fn value(value: &Value) -> String {
     let one = |value: &Option<u64>| value.map_or("nothing".to_owned(), |value| value.to_string());
     match value {
         Value::Null => "nothing".to_owned(),
@@ -423,8 +422,7 @@ fn accounts(accounts: &[Account]) -> String {
     accounts.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns a time in milliseconds.
-pub fn ms(ns: u64) -> String {
+pub(crate) fn ms(ns: u64) -> String {
     format!("{}.{}", ns / 1_000_000, ns / 100_000 % 10)
 }
 

@@ -38,38 +38,31 @@ use crate::probe::Setup;
 use crate::workload::{self, CACHE_BYTES_MAX, Counts, Machine, Protocol, Shared, Workload};
 
 /// What a run's folder holds. The nodes' logs, `n1.log` and so on, are beside it.
-pub mod folder {
-    /// What was done and seen.
-    pub const HISTORY: &str = "history.jsonl";
+pub(crate) mod folder {
+    pub(crate) const HISTORY: &str = "history.jsonl";
     /// The faults, to be followed again.
-    pub const SCHEDULE: &str = "schedule.json";
+    pub(crate) const SCHEDULE: &str = "schedule.json";
     /// What was asked for, and what came of it: which faults bit, which were skipped, how long healing took.
-    pub const RUN: &str = "run.json";
+    pub(crate) const RUN: &str = "run.json";
     /// How to check the history, if not by the defaults: [`crate::checker::Settings`].
-    pub const SETTINGS: &str = "judge.json";
-    /// What was found.
-    pub const RESULTS: &str = "results.json";
-    /// What a person looks at.
-    pub const REPORT: &str = "report.html";
-    /// The history for other checkers.
-    pub const EDN: &str = "history.edn";
+    pub(crate) const SETTINGS: &str = "judge.json";
+    pub(crate) const RESULTS: &str = "results.json";
+    pub(crate) const REPORT: &str = "report.html";
+    pub(crate) const EDN: &str = "history.edn";
 }
 
 use folder::{HISTORY, RUN, SCHEDULE, SETTINGS};
 
 /// Why a run did not come to its end. Nothing was checked.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// What nodes live in could not be made or changed.
+pub(crate) enum RunError {
     #[error(transparent)]
     Env(#[from] EnvError),
-    /// A file of the run's folder could not be written.
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: std::io::Error },
     /// The cluster did not come up, or cannot be used.
     #[error("{0}")]
     Cluster(String),
-    /// Somebody ended it.
     #[error(
         "{0}: everything that was broken is healed, and nothing of the run is left but its folder"
     )]
@@ -82,85 +75,72 @@ const HEALTHY: Duration = Duration::from_secs(5);
 /// The eviction policy for `cache`: random, so that keys in use are evicted too.
 const EVICTION: &str = "allkeys-random";
 
-/// What was asked for.
 #[derive(Clone, Debug)]
-pub struct Options {
-    /// What clients do.
-    pub workload: Workload,
-    /// What they speak.
-    pub protocol: Protocol,
-    /// What is broken.
-    pub nemeses: Vec<Nemesis>,
-    /// Where nodes live, and their program.
-    pub setup: Setup,
-    /// How many nodes.
-    pub nodes: u32,
-    /// How many shards.
-    pub shards: u32,
-    /// How many clients.
-    pub concurrency: usize,
+pub(crate) struct Options {
+    pub(crate) workload: Workload,
+    pub(crate) protocol: Protocol,
+    pub(crate) nemeses: Vec<Nemesis>,
+    pub(crate) setup: Setup,
+    pub(crate) nodes: u32,
+    pub(crate) shards: u32,
+    pub(crate) concurrency: usize,
     /// How long the main phase is.
-    pub time: Duration,
-    /// What everything random is drawn from.
-    pub seed: u64,
+    pub(crate) time: Duration,
+    pub(crate) seed: u64,
     /// The token of an existing cluster. Nodes started here need none.
-    pub token: Option<Token>,
+    pub(crate) token: Option<Token>,
     /// The run's folder, absolute, which exists and is empty.
-    pub folder: PathBuf,
+    pub(crate) folder: PathBuf,
     /// Variables of the nodes' environment: settings, or a mutant's name.
-    pub environment: Vec<(String, String)>,
+    pub(crate) environment: Vec<(String, String)>,
     /// The fault-free time before the first fault.
-    pub healthy: Duration,
+    pub(crate) healthy: Duration,
     /// Seconds between two commits of a disk's journal; `None`: as the system does.
-    pub commit_s: Option<u32>,
+    pub(crate) commit_s: Option<u32>,
     /// The faults to follow, instead of drawing some.
-    pub schedule: Option<Schedule>,
+    pub(crate) schedule: Option<Schedule>,
     /// The minimum coverage, in addition to what the options imply.
-    pub minima: Minima,
-    /// Whether to keep silent while it runs.
-    pub quiet: bool,
+    pub(crate) minima: Minima,
+    pub(crate) quiet: bool,
 }
 
 /// The result of a run, checked or not.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Outcome {
-    /// Operations that were done.
-    pub ok: u64,
-    /// Operations that were certainly not done.
-    pub fail: u64,
-    /// Operations of unknown outcome.
-    pub info: u64,
+pub(crate) struct Outcome {
+    pub(crate) ok: u64,
+    pub(crate) fail: u64,
+    pub(crate) info: u64,
     /// How often each kind of fault was attempted and took effect.
     #[serde(skip_deserializing)]
-    pub faults: BTreeMap<&'static str, Tally>,
+    pub(crate) faults: BTreeMap<&'static str, Tally>,
     /// Kinds of faults that could not be done here, and why.
     #[serde(skip_deserializing)]
-    pub skipped: BTreeMap<&'static str, String>,
+    pub(crate) skipped: BTreeMap<&'static str, String>,
     /// Whether nodes were ours to break.
-    pub ours: bool,
+    pub(crate) ours: bool,
     /// Milliseconds from the end of all faults until every node served; `None`: not in time.
-    pub served_after_ms: Option<u64>,
+    pub(crate) served_after_ms: Option<u64>,
     /// The membership work still running when the cluster should have settled.
-    pub restless: Option<String>,
+    pub(crate) restless: Option<String>,
     /// Nodes that ended although nobody killed them, and how.
-    pub ended: Vec<String>,
+    pub(crate) ended: Vec<String>,
     /// Nodes that refused to go on with a damaged disk, as they must, and what they said.
-    pub refused: Vec<String>,
+    pub(crate) refused: Vec<String>,
     /// Nodes that panicked: lines of their logs.
-    pub panics: Vec<String>,
+    pub(crate) panics: Vec<String>,
 }
 
 impl Outcome {
     /// Returns whether every node served again in the end, as far as nodes were broken.
-    pub fn served(&self) -> bool {
+    pub(crate) fn served(&self) -> bool {
         !self.ours || self.served_after_ms.is_some()
     }
 }
 
 impl Options {
     /// Returns those of a run of three nodes for ten seconds, in which nothing breaks.
-    pub fn new(setup: Setup, workload: Workload, seed: u64, folder: PathBuf) -> Self {
+    pub(crate) fn new(setup: Setup, workload: Workload, seed: u64, folder: PathBuf) -> Self {
         Self {
             workload,
             protocol: workload.protocol(),
@@ -212,7 +192,6 @@ impl Options {
         Settings { minima, versions, evicts, ..Settings::default() }
     }
 
-    /// Returns what was asked for, for `run.json`.
     fn to_json(&self) -> serde_json::Value {
         let nemeses: Vec<_> = self.nemeses.iter().map(|nemesis| nemesis.name()).collect();
         serde_json::json!({
@@ -237,7 +216,7 @@ impl Options {
 const UNSERVED_READ_MAX: Duration = Duration::from_secs(15);
 
 /// Executes a run. Its history is complete then, and not checked.
-pub async fn run(options: &Options) -> Result<Outcome, RunError> {
+pub(crate) async fn run(options: &Options) -> Result<Outcome, RunError> {
     let mut outcome = Outcome { ours: true, ..Outcome::default() };
     let nemeses = usable(options, &mut outcome);
     let main_ms = u64::try_from(options.time.as_millis()).unwrap_or(u64::MAX);
@@ -307,7 +286,6 @@ pub async fn run(options: &Options) -> Result<Outcome, RunError> {
     Ok(outcome)
 }
 
-/// Enables eviction.
 async fn set_eviction(env: &Env) -> Result<(), RunError> {
     let endpoints: Vec<_> = env.nodes.iter().map(Node::endpoint).collect();
     let client = Client::new(&endpoints, None).map_err(|error| cluster(&error))?;
@@ -497,7 +475,10 @@ fn cluster(error: &dyn std::error::Error) -> RunError {
 }
 
 /// Runs against an existing cluster. The only fault is leadership transfer.
-pub async fn run_existing(options: &Options, endpoints: &[String]) -> Result<Outcome, RunError> {
+pub(crate) async fn run_existing(
+    options: &Options,
+    endpoints: &[String],
+) -> Result<Outcome, RunError> {
     let token = options.token.as_ref();
     let client = workload::client(endpoints, None, token).map_err(|error| cluster(&error))?;
     let (mut targets, mut shards, mut known) = (Vec::new(), 0, Vec::new());
@@ -575,7 +556,6 @@ async fn with_others(client: &Client, named: &[Machine], known: &[NodeView]) -> 
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_ELSEWHERE: Duration = Duration::from_secs(10);
 
-/// Prints progress to standard error, unless quiet.
 fn say(quiet: bool, text: &str) {
     if quiet {
         return;

@@ -41,7 +41,6 @@ pub(crate) use place::{PlaceError, serve_scratch};
 use signals::Signals;
 use terminal::say;
 
-/// Runs a cluster until told to end.
 pub(crate) fn run(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

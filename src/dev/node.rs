@@ -38,7 +38,6 @@ pub(super) struct DevNode {
 }
 
 impl DevNode {
-    /// Makes node `id`, which does not run yet.
     pub(super) fn new(
         id: u16,
         place: &Path,

@@ -20,14 +20,12 @@ keys: k  kill -9 the node that leads most shards    r  restart what is down
       p  pause a node, like a network failure,      s  status
          or resume it                               q  quit    ?  help
       a digit before k, r or p chooses the node: 2k";
-/// How often to poll for recovery.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long recovery may take before that is reported.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);
 /// How long nodes get to shut down: slightly more than their own timeout.
 const STOP_MAX: Duration = Duration::from_secs(8);
 
-/// What a key asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UserCommand {
     Kill,
@@ -270,7 +268,6 @@ pub(super) async fn stop(nodes: &mut Nodes, signals: &mut Signals) {
     }
 }
 
-/// Returns the shards that a node leads.
 fn led_by(report: &Report, id: u16) -> Vec<u32> {
     let led = report.shards.iter().filter(|shard| shard.leader == Some(u32::from(id)));
     led.map(|shard| shard.id).collect()

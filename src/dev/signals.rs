@@ -31,7 +31,6 @@ impl Signals {
 }
 
 impl Ending {
-    /// Waits for the next one.
     pub(super) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.interrupt.recv() => "SIGINT",

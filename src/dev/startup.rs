@@ -20,7 +20,6 @@ use super::node::{Access, DevNode};
 use super::place::{Place, Shape};
 use super::terminal::program_name;
 
-/// How long until the cluster must be healthy.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All nodes, and how to ask them.
@@ -128,7 +127,6 @@ pub(super) async fn start_cluster(
     Ok(StartedCluster { report, took: started.elapsed(), founded })
 }
 
-/// Waits until the cluster reaches the goal.
 async fn until(
     nodes: &mut Nodes,
     deadline: Instant,

@@ -19,7 +19,6 @@ pub(super) fn say(text: &str) {
     drop(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
 }
 
-/// Returns the name that this program was invoked by.
 pub(super) fn program_name() -> String {
     std::env::args().next().unwrap_or_else(|| "steadfast".to_owned())
 }
@@ -56,7 +55,6 @@ impl Keys {
         Some(keys)
     }
 
-    /// Waits for the next key.
     pub(super) async fn next(&mut self) -> Option<u8> {
         loop {
             let mut ready = self.stdin.readable().await.ok()?;

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use steadfast_jepsen::env::clock::Clock;
+use steadfast_jepsen::Clock;
 
 use crate::eventually;
 use crate::harness::{Cluster, STEADY};

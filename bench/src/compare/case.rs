@@ -22,7 +22,6 @@ redis.call('HSET', KEYS[1], 'tokens', tokens - taken, 'at', now)
 redis.call('EXPIRE', KEYS[1], 3600)
 return taken";
 
-/// A load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
@@ -139,7 +138,6 @@ impl Case {
         }
     }
 
-    /// Returns what its servers may speak.
     pub(crate) fn protocols(&self) -> &'static [Protocol] {
         match self.side {
             Side::Http => &[Protocol::Http, Protocol::Etcd],

@@ -21,7 +21,6 @@ use crate::wire::{Protocol, Shape};
 
 pub(crate) mod case;
 
-/// The long help text.
 pub(crate) const HELP: &str = "\
 Benchmarks steadfast against other servers on this machine, with the same workloads.
 
@@ -48,9 +47,7 @@ pub(crate) fn help() -> String {
     format!("Loads:\n{}", list())
 }
 
-/// Warm-up before each measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// How long an answer may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Clients that fill servers.
 const FILLERS: usize = 64;
@@ -87,11 +84,9 @@ pub(crate) struct Flags {
     dir: PathBuf,
 }
 
-/// The result of a comparison.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison {
     pub(crate) version: &'static str,
-    /// It was interrupted.
     pub(crate) interrupted: bool,
     pub(crate) disk: Disk,
     pub(crate) keys: u64,
@@ -108,7 +103,6 @@ pub(crate) struct Row {
     pub(crate) servers: String,
     #[serde(skip)]
     fleet: usize,
-    /// One for each round.
     pub(crate) rounds: Vec<Round>,
 }
 
@@ -128,7 +122,6 @@ pub(crate) struct Round {
     /// How many processors the load generator kept busy, and how busy the machine was.
     pub(crate) generator: f64,
     pub(crate) machine_busy: f64,
-    /// Failures: what, and how many.
     pub(crate) failures: Vec<(String, u64)>,
 }
 
@@ -385,13 +378,11 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 impl Comparison {
-    /// Returns how many requests failed.
     pub(crate) fn failed(&self) -> u64 {
         let rounds = self.rows.iter().flat_map(|row| &row.rounds);
         rounds.flat_map(|round| &round.failures).map(|(_, count)| count).sum()
     }
 
-    /// Renders it as text.
     pub(crate) fn to_text(&self) -> String {
         let rounds = self.rows.iter().map(|row| row.rounds.len()).max().unwrap_or_default();
         let latency = |us: f64| units::latency(units::whole(us * 1e3));

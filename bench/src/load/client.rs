@@ -67,7 +67,6 @@ impl Client {
         self.links[0].server
     }
 
-    /// Whether it waits for nothing.
     pub(super) fn is_idle(&self) -> bool {
         self.asked.is_empty()
     }
@@ -96,7 +95,6 @@ impl Client {
         Ok(std::mem::replace(&mut link.is_used, true))
     }
 
-    /// Returns the server that the batch is for.
     pub(super) fn server(&self) -> usize {
         self.links[self.at].server
     }
@@ -169,7 +167,6 @@ impl Client {
 }
 
 impl Link {
-    /// Connects, if it is not connected.
     fn open(&mut self, registry: &Registry) -> io::Result<()> {
         if self.stream.is_some() {
             return Ok(());

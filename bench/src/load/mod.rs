@@ -36,18 +36,15 @@ use client::Client;
 use pace::Pace;
 use worker::{Plan, Worker};
 
-/// Interval between routing refreshes.
 const ROUTES_INTERVAL: Nanos = SECOND;
 /// About so many points are in the plots of a load with a known length.
 const POINTS: u64 = 120;
 /// How many requests are sent together to fill servers, in the protocol that is made for that.
 const FILL_DEPTH: usize = 16;
 
-/// The definition of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     pub(crate) shape: Shape,
-    /// How many clients there are.
     pub(crate) connections: usize,
     /// How many requests each sends together.
     pub(crate) depth: usize,
@@ -81,7 +78,6 @@ pub(crate) enum Length {
     Requests(u64),
 }
 
-/// The result of a load.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) tally: Tally,
@@ -93,7 +89,6 @@ pub(crate) struct Outcome {
     pub(crate) busiest: f64,
     /// The fraction of the machine that was busy, with any process.
     pub(crate) machine: f64,
-    /// It was interrupted.
     pub(crate) is_cut: bool,
 }
 

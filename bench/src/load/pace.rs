@@ -49,7 +49,6 @@ impl Pace {
         }
     }
 
-    /// Whether no further request will be due.
     pub(crate) fn is_over(&self, now: Nanos) -> bool {
         self.left == 0 || self.ends <= self.due(now)
     }
@@ -80,7 +79,6 @@ impl Pace {
 /// The timer's name among the connections.
 pub(super) const TIMER: Token = Token(usize::MAX);
 
-/// What a thread waits with.
 #[derive(Debug)]
 pub(super) struct Poller {
     poll: Poll,

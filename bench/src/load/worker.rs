@@ -26,7 +26,6 @@ use crate::wire::{Asked, Garbage, Verdict, Wire, Wrong};
 const REST: Nanos = 100 * MILLISECOND;
 /// Events that are taken at once.
 const EVENTS: usize = 1_024;
-/// Bytes that are read at once.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The configuration shared by all threads of a load.
@@ -45,7 +44,6 @@ pub(super) struct Plan<'a> {
     /// Where what came of requests is gathered, at each tick.
     pub(super) gathered: &'a Mutex<Tally>,
     pub(super) tick: Nanos,
-    /// Set to interrupt the load.
     pub(super) stop: &'a AtomicBool,
 }
 
@@ -135,7 +133,6 @@ impl<'a> Worker<'a> {
         (now - phase) / tick * tick + tick + phase
     }
 
-    /// Periodic housekeeping.
     fn housekeeping(&mut self, now: Nanos) {
         for id in 0..self.clients.len() {
             let client = &self.clients[id];
@@ -228,7 +225,6 @@ impl<'a> Worker<'a> {
         Ok(server.is_some())
     }
 
-    /// Handles an event on a connection.
     fn handle_event(&mut self, event: &Event) {
         if event.token() == TIMER {
             return;

@@ -27,14 +27,12 @@ const CURVE_STEPS: u32 = 5;
 /// The quantiles that are told.
 const QUANTILES: [f64; 6] = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0];
 
-/// The result of a load.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) version: &'static str,
     pub(crate) load: Asked,
     /// From the end of the warm-up to the last answer.
     pub(crate) seconds: f64,
-    /// It was interrupted.
     pub(crate) interrupted: bool,
     pub(crate) reads: Latencies,
     pub(crate) writes: Latencies,
@@ -79,7 +77,6 @@ pub(crate) struct Latencies {
     pub(crate) curve: Vec<Quantile>,
 }
 
-/// A quantile.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Quantile {
     pub(crate) quantile: f64,
@@ -136,7 +133,6 @@ impl Latencies {
 }
 
 impl Report {
-    /// Sums up a load on `target`.
     pub(crate) fn new(load: &Load, target: &Target, outcome: &Outcome) -> Self {
         let seconds = clock::seconds(outcome.took.max(1));
         let tally = &outcome.tally;
@@ -165,12 +161,10 @@ impl Report {
         }
     }
 
-    /// Returns how many requests failed.
     pub(crate) fn failed(&self) -> u64 {
         self.failures.iter().map(|failure| failure.count).sum()
     }
 
-    /// Renders it as text.
     pub(crate) fn to_text(&self) -> String {
         let mut text = format!("{}\n\n", self.load.to_text());
         text += &format!("{:<7} {:>12}", "", "requests/s");
@@ -299,7 +293,6 @@ pub(crate) fn live(point: &Point, length: Length) -> String {
     )
 }
 
-/// Returns nanoseconds in microseconds.
 fn us(nanos: u64) -> f64 {
     nanos as f64 / 1e3
 }

@@ -16,7 +16,6 @@ const PLOT_HEIGHT: f64 = 240.0;
 /// A line of a plot: its name, which is its class too, and points from left to right.
 type Series = (&'static str, Vec<(f64, f64)>);
 
-/// Returns the page.
 pub(crate) fn page(report: &Report) -> String {
     let asked = escape(&report.load.to_text()).replace('\n', "<br>");
     let facts = [

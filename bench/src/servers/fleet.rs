@@ -51,12 +51,10 @@ impl Fleet {
         Ok((Target::routed(listener.endpoints.clone(), route, &shape)?, shape))
     }
 
-    /// Returns how many servers it has.
     pub(crate) fn size(&self) -> usize {
         self.servers.len()
     }
 
-    /// Returns what its servers took so far.
     pub(crate) fn usage(&self) -> Result<Usage, BenchError> {
         let pids: Vec<_> =
             self.servers.iter().filter_map(|it| it.process.pid()).map(u32::cast_signed).collect();

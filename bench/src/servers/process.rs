@@ -22,7 +22,6 @@ pub(super) struct BenchServer {
 }
 
 impl BenchServer {
-    /// Starts a server, with its log in `folder`.
     pub(super) fn start(name: String, command: Command, folder: &Path) -> Result<Self, BenchError> {
         let mut server = Self { name, command, process: ServerProcess::new(folder.join("log")) };
         fs::create_dir_all(folder).map_err(|error| server.cannot_start(&error))?;

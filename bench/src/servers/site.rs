@@ -77,7 +77,6 @@ impl<'a> Site<'a> {
         Ok(Disk { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
     }
 
-    /// Returns the folder of a server.
     pub(super) fn folder(&self, name: &str) -> PathBuf {
         self.scratch.path().join(name.replace([' ', '/', ':', ','], "-"))
     }
@@ -103,7 +102,6 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Fails if interrupted.
     pub(crate) fn check_interrupted(&self) -> Result<(), BenchError> {
         if self.stop.load(Ordering::Relaxed) {
             let next = "run it again; all servers that it started were stopped";

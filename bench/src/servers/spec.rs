@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// What servers are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Steadfast,
@@ -19,7 +18,6 @@ pub(crate) enum Kind {
 /// Servers to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Spec {
-    /// As it was typed.
     pub(crate) name: String,
     pub(crate) kind: Kind,
     /// The program, if it is not the one that is found by itself.
@@ -28,7 +26,6 @@ pub(crate) struct Spec {
     pub(crate) nodes: u16,
     /// Whether clients and nodes speak TLS.
     pub(crate) tls: bool,
-    /// The cluster's eviction policy.
     pub(crate) eviction: Option<String>,
     /// What else nodes are told, as variables of their environment.
     pub(crate) settings: Vec<(String, String)>,

@@ -17,7 +17,6 @@ use crate::target::{Endpoint, Route, read_tls};
 use crate::wire::Protocol;
 use crate::{machine, units};
 
-/// Starts servers, and waits until they can be used.
 pub(crate) fn start_fleet(spec: &Spec, site: &Site<'_>) -> Result<Fleet, BenchError> {
     let (servers, listeners) = match spec.kind {
         Kind::Steadfast => steadfast(spec, site),
@@ -113,7 +112,6 @@ fn run_cli(program: &Path, connect: &[String], words: &[&str]) -> Result<(), Ben
     Err(failed(&String::from_utf8_lossy(&output.stderr)))
 }
 
-/// Starts three members of an etcd cluster.
 fn etcd(spec: &Spec, site: &Site<'_>) -> Started {
     let program = program(spec, "etcd", "install it: apt install etcd-server")?;
     let addresses = free_addresses(6)?;
@@ -165,7 +163,6 @@ fn redis(spec: &Spec, site: &Site<'_>, replicas: u16) -> Started {
     Ok((servers, vec![Listener { protocol: Protocol::Redis, route: None, endpoints }]))
 }
 
-/// Starts the bare server.
 fn bare(spec: &Spec, site: &Site<'_>) -> Started {
     let advice = "cargo build --release --workspace --example bare";
     let program = program(spec, "examples/bare", advice)?;

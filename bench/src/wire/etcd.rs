@@ -10,7 +10,6 @@ use crate::keys::{DIGITS, Digits, PREFIX};
 const ENCODED: usize = 16;
 const _: () = assert!(PREFIX.len().is_multiple_of(3) && DIGITS.div_ceil(3) * 4 == ENCODED);
 
-/// Returns base64.
 pub(super) fn encode(bytes: &[u8]) -> Vec<u8> {
     STANDARD.encode(bytes).into_bytes()
 }
@@ -46,7 +45,6 @@ pub(super) fn requests(host: &str, token: Option<&str>, value: &[u8]) -> (Templa
 /// What stands between a key and its value in a request.
 const VALUE: &[u8] = b",\"value\":\"";
 
-/// Reads an answer.
 pub(super) fn answer(
     bytes: &[u8],
     asked: Asked,

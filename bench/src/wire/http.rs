@@ -11,14 +11,12 @@ use steadfast_cli::api::problem::code;
 use super::{Answer, Asked, Garbage, Template, Verdict, Wrong};
 use crate::keys::{DIGITS, Digits, PREFIX};
 
-/// Maximum bytes of the head of an answer.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 100;
 
 /// What reads are counted as that found something else.
 pub(crate) const OTHER_VALUE: &str = "a value that differs from the one written";
 
-/// An answer.
 #[derive(Debug)]
 pub(crate) struct Response<'a> {
     pub(crate) status: u16,
@@ -65,7 +63,6 @@ pub(super) fn requests(
     (request("PUT", &ttl, value), request("GET", "", &[]))
 }
 
-/// Reads an answer of our own API.
 pub(super) fn answer(
     bytes: &[u8],
     asked: Asked,

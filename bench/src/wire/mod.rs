@@ -69,7 +69,6 @@ pub(crate) struct Wire {
 #[derive(Clone, Debug)]
 struct Template {
     bytes: Vec<u8>,
-    /// Where the key's digits are.
     key_at: usize,
     /// Where the value begins; the end of the request if it has none.
     value_at: usize,
@@ -90,9 +89,7 @@ struct Value {
 /// The expected response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// The answer to the greeting.
     Greeting,
-    /// The answer to a write.
     Write,
     /// The value of this key.
     Read(Digits),
@@ -103,11 +100,8 @@ pub(crate) enum Asked {
 /// What a server said to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// What it should say.
     Right,
-    /// There is no such key.
     Absent,
-    /// Something else.
     Wrong(Wrong),
 }
 
@@ -123,7 +117,6 @@ pub(crate) struct Wrong {
 /// The first answer among received bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// How many bytes it has.
     pub(crate) length: usize,
     pub(crate) verdict: Verdict,
     /// The server will close the connection.

@@ -8,22 +8,16 @@ use crate::keys::{DIGITS, PREFIX};
 /// How deep lists in lists may go. Those of `CLUSTER SLOTS` have three levels.
 const DEPTH_MAX: u8 = 8;
 
-/// Any reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply<'a> {
-    /// `+OK`
     Simple(&'a [u8]),
-    /// `-ERR ...`
     Error(&'a [u8]),
-    /// `:1`
     Number(i64),
     /// `$5 ...`, or that there is none.
     Bulk(Option<&'a [u8]>),
-    /// `*2 ...`
     List(Vec<Self>),
 }
 
-/// Returns a command.
 pub(crate) fn command(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -75,7 +69,6 @@ pub(super) fn template(words: &[&str], value: &[u8]) -> Template {
     Template { key_at, value_at: end("VALUE").map_or(bytes.len(), |end| end - value.len()), bytes }
 }
 
-/// Reads an answer.
 pub(super) fn answer(bytes: &[u8], asked: Asked, wire: &Wire) -> Result<Option<Answer>, Garbage> {
     let replicas = wire.replicas;
     let Some((reply, length)) = reply(bytes, 0)? else { return Ok(None) };

@@ -65,8 +65,7 @@ struct Bank<'h> {
     wrong: Option<(String, Vec<usize>)>,
 }
 
-/// Checks all banks, if there are any.
-pub fn bank(history: &History) -> Option<Finding> {
+pub(crate) fn bank(history: &History) -> Option<Finding> {
     let mut banks = banks(history);
     if banks.is_empty() {
         return None;

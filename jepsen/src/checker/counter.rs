@@ -30,8 +30,7 @@ pub(super) struct Counter {
     pub(super) unknown: Vec<usize>,
 }
 
-/// Checks all counters, if there are any.
-pub fn counter(history: &History) -> Option<Finding> {
+pub(crate) fn counter(history: &History) -> Option<Finding> {
     let mut counters: BTreeMap<KeyId, Counter> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         let is_read = operation.function == Function::Count;

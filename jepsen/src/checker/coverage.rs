@@ -24,32 +24,32 @@ use crate::history::{
 #[serde(default, deny_unknown_fields)]
 pub struct Minima {
     /// Acknowledged operations.
-    pub ok: u64,
+    pub(crate) ok: u64,
     /// Of each function that was tried.
-    pub ok_per_function: u64,
+    pub(crate) ok_per_function: u64,
     /// In each phase that there was.
-    pub ok_per_phase: u64,
+    pub(crate) ok_per_phase: u64,
     /// Of each shard that answered.
-    pub ok_per_shard: u64,
+    pub(crate) ok_per_shard: u64,
     /// The number of shards, each of which must have acknowledged something. 0: unknown.
-    pub shards: u32,
+    pub(crate) shards: u32,
     /// In which modes clients read: there must be an answer to a read in each.
-    pub modes: BTreeSet<Mode>,
+    pub(crate) modes: BTreeSet<Mode>,
     /// Nodes whose replicas must report a state hash after the last heal.
-    pub nodes: BTreeSet<u32>,
+    pub(crate) nodes: BTreeSet<u32>,
     /// Whether the history must have the mark of its end.
-    pub ended: bool,
+    pub(crate) ended: bool,
     /// Changes of leader, of all shards together.
-    pub leader_changes: u64,
+    pub(crate) leader_changes: u64,
     /// Effective faults required, by kind. A run lists those it was asked for, so a skipped one is
     /// noticed.
-    pub faults: BTreeMap<String, u64>,
+    pub(crate) faults: BTreeMap<String, u64>,
     /// Reads that missed a written key that nobody removed, which proves an eviction.
-    pub evictions: u64,
+    pub(crate) evictions: u64,
     /// Membership changes that the cluster made, drains aside.
-    pub changes: u64,
+    pub(crate) changes: u64,
     /// Membership changes, including drains, that overlapped another fault.
-    pub changes_hit: u64,
+    pub(crate) changes_hit: u64,
 }
 
 impl Default for Minima {
@@ -92,8 +92,7 @@ struct Changes<'a> {
     hit: u64,
 }
 
-/// Checks whether enough was done.
-pub fn coverage(history: &History, minima: &Minima) -> Finding {
+pub(crate) fn coverage(history: &History, minima: &Minima) -> Finding {
     let counts = Counts::of(history);
     let leader_changes = counts.leader_changes();
     let mut missed = Vec::new();

@@ -27,30 +27,25 @@ use crate::history::{
 
 /// How a key was decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Method {
+pub(crate) enum Method {
     /// By the order that its answers claim.
     Witness,
-    /// By zones.
     Zones,
-    /// By search.
     Search,
 }
 
 /// What is known of a key.
 #[derive(Clone, Debug)]
-pub struct Decision {
-    /// By what.
-    pub by: Method,
-    /// The answer.
-    pub answer: Order,
+pub(crate) struct Decision {
+    pub(crate) by: Method,
+    pub(crate) answer: Order,
     /// Why the order claimed by its responses is not a proof.
-    pub refuted: Option<WitnessError>,
+    pub(crate) refuted: Option<WitnessError>,
 }
 
 /// Whether a key is linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// It is.
+pub(crate) enum Order {
     Yes,
     /// It is not; these operations are a starting point.
     No(Vec<usize>),
@@ -59,7 +54,7 @@ pub enum Order {
 }
 
 /// Decides one key, whose unseen open writes were left out.
-pub fn decide(ops: &[Op], budget: Budget) -> Decision {
+pub(crate) fn decide(ops: &[Op], budget: Budget) -> Decision {
     let refuted = match witness(ops) {
         Ok(()) => return Decision { by: Method::Witness, answer: Order::Yes, refuted: None },
         Err(refuted) => refuted,
@@ -91,7 +86,7 @@ fn by_search(ops: &[Op], refuted: &WitnessError, budget: Budget) -> Order {
 
 impl WitnessError {
     /// The operations that it is about.
-    pub fn places(&self) -> Vec<usize> {
+    pub(crate) fn places(&self) -> Vec<usize> {
         match *self {
             Self::Silent(one) | Self::Illegal(one, None) => vec![one],
             Self::Versions(one, other)
@@ -102,7 +97,7 @@ impl WitnessError {
 }
 
 /// Checks all keys, with or without lease reads. Also returns the false order claims of linearizable keys.
-pub fn linearizable(
+pub(crate) fn linearizable(
     history: &History,
     registers: &[Register],
     leases: bool,
@@ -247,20 +242,20 @@ fn reason(part: &[Op]) -> &'static str {
 
 /// A key as a register: what its operations did to it, without the rest.
 #[derive(Clone, Debug, Default)]
-pub struct Register {
+pub(crate) struct Register {
     /// Its operations, in the order of their invocations.
-    pub ops: Vec<Op>,
+    pub(crate) ops: Vec<Op>,
     /// Some of its values expire, so values alone cannot show whether an absence is legal.
-    pub expires: bool,
+    pub(crate) expires: bool,
     /// Some of its answered reads asked for a lease, or promise one.
-    pub leased: bool,
+    pub(crate) leased: bool,
 }
 
 /// Values by key and version, as acknowledged answers tell them.
 type Versions = BTreeMap<(KeyId, u64), u64>;
 
 /// Returns the registers of a history, by [`crate::history::KeyId`], without stale reads. `evicts`: keys may vanish.
-pub fn registers(history: &History, evicts: bool) -> Vec<Register> {
+pub(crate) fn registers(history: &History, evicts: bool) -> Vec<Register> {
     let mut registers = vec![Register::default(); history.keys.len()];
     let versions = versions(history);
     for (place, operation) in history.operations.iter().enumerate() {
@@ -278,7 +273,7 @@ pub fn registers(history: &History, evicts: bool) -> Vec<Register> {
 }
 
 /// What the answer to a read promises: what it says itself, or else what was asked for.
-pub fn promised(operation: &Operation) -> Option<Mode> {
+pub(crate) fn promised(operation: &Operation) -> Option<Mode> {
     operation.answer().and_then(|answer| answer.mode).or(operation.mode)
 }
 
@@ -355,7 +350,7 @@ impl Register {
     ///
     /// An open write whose value was never observed or expected can be dropped: it need not take
     /// effect, and if an order with it is legal, so is the order without it.
-    pub fn relevant(&self, history: &History, leases: bool) -> Vec<Op> {
+    pub(crate) fn relevant(&self, history: &History, leases: bool) -> Vec<Op> {
         let lease = |op: &&Op| promised(&history.operations[op.place]) == Some(Mode::Lease);
         let mut ops: Vec<Op> = self.ops.iter().filter(|op| leases || !lease(op)).copied().collect();
         if self.expires {
@@ -372,7 +367,7 @@ impl Register {
 }
 
 /// Leaves out open writes, and open compare-and-swaps, whose values nobody saw.
-pub fn without_unseen(ops: &mut Vec<Op>) {
+pub(crate) fn without_unseen(ops: &mut Vec<Op>) {
     if ops.iter().any(|op| matches!(op.step, Step::Refused(_))) {
         return;
     }
@@ -393,11 +388,10 @@ pub fn without_unseen(ops: &mut Vec<Op>) {
 
 /// A part of a history without a legal order.
 #[derive(Clone, Debug)]
-pub struct Part {
-    /// Its operations.
-    pub ops: Vec<Op>,
+pub(crate) struct Part {
+    pub(crate) ops: Vec<Op>,
     /// None of them can be left out.
-    pub minimal: bool,
+    pub(crate) minimal: bool,
 }
 
 /// The shortest part of a register's history that is still a violation.
@@ -413,7 +407,7 @@ pub struct Part {
 ///
 /// Returns a part of `ops` that has no legal order, if one can be shown within the budget: around the
 /// operations `hint`, or else in the whole.
-pub fn minimise(ops: &[Op], hint: &[usize], budget: Budget) -> Option<Part> {
+pub(crate) fn minimise(ops: &[Op], hint: &[usize], budget: Budget) -> Option<Part> {
     let watch = Stopwatch::start();
     let makers = ops.iter().enumerate().filter_map(|(i, op)| Some((op.made()?, i))).collect();
     let whole = Whole { ops, makers, budget, watch };

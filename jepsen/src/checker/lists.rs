@@ -26,12 +26,11 @@ struct List {
 }
 
 /// Checks all lists that were appended to or read, if there are any.
-pub fn append(history: &History) -> Option<Finding> {
+pub(crate) fn append(history: &History) -> Option<Finding> {
     check(history, "append", [Function::Append, Function::Range], List::check_appends)
 }
 
-/// Checks all queues, if there are any.
-pub fn queue(history: &History) -> Option<Finding> {
+pub(crate) fn queue(history: &History) -> Option<Finding> {
     check(history, "queue", [Function::Enqueue, Function::Dequeue], List::check_queue)
 }
 

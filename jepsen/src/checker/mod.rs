@@ -38,17 +38,17 @@ use serde_json::{Value, json};
 
 use crate::history::{Function, History, Operation, Value as Seen};
 
-pub mod bank;
-pub mod counter;
-pub mod coverage;
-pub mod linearizable;
-pub mod lists;
+mod bank;
+mod counter;
+pub(crate) mod coverage;
+mod linearizable;
+mod lists;
 mod op;
-pub mod set;
-pub mod shards;
-pub mod solvers;
-pub mod stale;
-pub mod ttl;
+mod set;
+mod shards;
+mod solvers;
+mod stale;
+mod ttl;
 
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 
 /// What an operation does to a register, and what it saw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Saw this value, or none.
     Read(Option<u64>),
     /// Stored this value.
@@ -12,41 +12,40 @@ pub enum Step {
     /// Left nothing behind.
     Delete,
     /// Saw anything but this value. Only in foreign histories: our failures report what they saw.
+    #[cfg_attr(not(test), expect(dead_code, reason = "only tests read foreign histories"))]
     Refused(Option<u64>),
 }
 
-/// One operation on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Op {
+pub(crate) struct Op {
     /// Its index in [`crate::history::History::operations`].
-    pub place: usize,
+    pub(crate) place: usize,
     /// The event index of its invocation.
-    pub call: u64,
+    pub(crate) call: u64,
     /// The event index of its completion; `u64::MAX` if it is open.
-    pub end: u64,
-    /// What it did.
-    pub step: Step,
+    pub(crate) end: u64,
+    pub(crate) step: Step,
     /// The version of the value that was read, or that was made.
-    pub revision: Option<u64>,
+    pub(crate) revision: Option<u64>,
     /// The shard's count of mutations as of the answer.
-    pub applied: Option<u64>,
+    pub(crate) applied: Option<u64>,
     /// The shard's clock as of the answer.
-    pub log_time_ms: Option<u64>,
+    pub(crate) log_time_ms: Option<u64>,
 }
 
 impl Op {
     /// It may still take effect.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.end == u64::MAX
     }
 
     /// It ended before the other began.
-    pub fn is_before(&self, other: &Self) -> bool {
+    pub(crate) fn is_before(&self, other: &Self) -> bool {
         self.end < other.call
     }
 
     /// Returns the equivalent step when keys may be evicted.
-    pub fn of_cache(self) -> Self {
+    pub(crate) fn of_cache(self) -> Self {
         let step = match self.step {
             Step::Read(None) => Step::Delete,
             Step::Cas(None, new) => Step::Write(new),
@@ -60,7 +59,7 @@ impl Op {
     }
 
     /// The value that it left behind.
-    pub fn made(&self) -> Option<u64> {
+    pub(crate) fn made(&self) -> Option<u64> {
         match self.step {
             Step::Write(new) | Step::Cas(_, new) => Some(new),
             Step::Read(_) | Step::Delete | Step::Refused(_) => None,
@@ -68,7 +67,7 @@ impl Op {
     }
 
     /// What it saw: a value, or that there was none.
-    pub fn saw(&self) -> Option<Option<u64>> {
+    pub(crate) fn saw(&self) -> Option<Option<u64>> {
         match self.step {
             Step::Read(seen) | Step::Cas(seen, _) => Some(seen),
             Step::Write(_) | Step::Delete | Step::Refused(_) => None,
@@ -78,7 +77,7 @@ impl Op {
 
 impl Step {
     /// Returns what is in the register after the step, if it can be taken in this state.
-    pub fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
+    pub(crate) fn apply(self, state: Option<u64>) -> Option<Option<u64>> {
         match self {
             Self::Read(seen) => (seen == state).then_some(state),
             Self::Write(new) => Some(Some(new)),

@@ -62,8 +62,7 @@ struct Page {
 
 type Elements<'h> = BTreeMap<u64, Element<'h>>;
 
-/// Checks the set, if there is one.
-pub fn set(history: &History) -> Option<Finding> {
+pub(crate) fn set(history: &History) -> Option<Finding> {
     let mut elements = elements(history);
     let readings = readings(history);
     if elements.is_empty() && readings.is_empty() {

@@ -20,7 +20,7 @@ use crate::history::{Answer, Function, History, Mode, Operation, Outcome, Term, 
 /// 4. a failed compare-and-swap reports a version other than the expected one.
 ///
 /// Checks the claims of all answers. `false_claims` are those of linearizable keys.
-pub fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Finding {
+pub(crate) fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Finding {
     use Function::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
     let mut mutations: BTreeMap<(u32, u64), usize> = BTreeMap::new();
     let mut found = false_claims;
@@ -111,7 +111,7 @@ fn claims(answer: &Answer) -> impl Iterator<Item = Claim> {
 /// It relies on answers naming their shard, and on nothing else.
 ///
 /// Checks all answers that name their shard.
-pub fn monotonic(history: &History) -> Option<Finding> {
+pub(crate) fn monotonic(history: &History) -> Option<Finding> {
     // The beginnings and ends of answered operations, in their order; an operation by its place.
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (place, operation) in history.operations.iter().enumerate() {
@@ -169,7 +169,7 @@ type Same<'a> = BTreeMap<u32, (Term, &'a str)>;
 /// verdict is unknown.
 ///
 /// Checks all comparisons, if there are some.
-pub fn replicas(history: &History) -> Option<Finding> {
+pub(crate) fn replicas(history: &History) -> Option<Finding> {
     let healings = history.faults.iter().filter(|event| event.function == Function::Heal);
     let healed = healings.map(|event| event.index).max();
     // By shard and entry.
@@ -233,7 +233,7 @@ pub fn replicas(history: &History) -> Option<Finding> {
 /// the verdict is unknown.
 ///
 /// Checks what came after the last heal, if anything was broken.
-pub fn liveness(history: &History, patience: Duration) -> Option<Finding> {
+pub(crate) fn liveness(history: &History, patience: Duration) -> Option<Finding> {
     if history.faults.is_empty() {
         return None;
     }

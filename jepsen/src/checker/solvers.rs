@@ -8,7 +8,7 @@ use crate::history::Stopwatch;
 
 /// Why a claimed order is not a proof. Operations are indexes into the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WitnessError {
+pub(crate) enum WitnessError {
     /// Some responses carry no versions, as in a foreign history.
     Silent(usize),
     /// Two answers name different versions of one value.
@@ -46,7 +46,7 @@ type Position = (u64, u64, u8, u64);
 /// The same idea checks etcd's robustness tests, Redpanda's (Gobekli) and Jepsen's versioned register.
 ///
 /// Checks the order that the answers claim. Open writes that nobody saw are to be left out.
-pub fn witness(ops: &[Op]) -> Result<(), WitnessError> {
+pub(crate) fn witness(ops: &[Op]) -> Result<(), WitnessError> {
     let mut order = positions(ops)?;
     order.sort_unstable();
     let mut walk =
@@ -168,9 +168,8 @@ impl Walk<'_> {
     }
 }
 
-/// What the zones say.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Zones {
+pub(crate) enum Zones {
     /// There is a legal order.
     Linearizable,
     /// There is none; these operations, by their places in the input, show it.
@@ -237,7 +236,7 @@ fn after_zero(place: u64) -> u64 {
 /// deletions are beyond it.
 ///
 /// Decides a register that is absent at first.
-pub fn zones(ops: &[Op]) -> Zones {
+pub(crate) fn zones(ops: &[Op]) -> Zones {
     // Before everything, and absent.
     let absent = Cluster { write: None, first_end: (0, None), last_call: (0, None) };
     let mut clusters = BTreeMap::from([(None, absent)]);
@@ -284,25 +283,19 @@ fn conflict(clusters: Vec<Cluster>) -> Option<(Cluster, Cluster)> {
 
 /// How much a search may take.
 #[derive(Clone, Copy, Debug)]
-pub struct Budget {
-    /// How long.
-    pub time: Duration,
-    /// How much memory, for what was tried.
-    pub memory_bytes: usize,
+pub(crate) struct Budget {
+    pub(crate) time: Duration,
+    pub(crate) memory_bytes: usize,
 }
 
-/// What a search found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Search {
-    /// There is a legal order.
+pub(crate) enum Search {
     Linearizable,
-    /// There is none.
     Illegal,
     /// The time or the memory ran out.
     GaveUp(&'static str),
 }
 
-/// Choices between two checks of the clock.
 const CHOICES_PER_CLOCK_CHECK: u32 = 1 << 10;
 
 /// Decides any register, if time and memory suffice: a search for a legal order.
@@ -323,7 +316,7 @@ const CHOICES_PER_CLOCK_CHECK: u32 = 1 << 10;
 /// checked in the loop, and past it the answer is [`Search::GaveUp`], never a guess.
 ///
 /// Looks for a legal order of these operations on a register that is absent at first.
-pub fn search(ops: &[Op], budget: Budget) -> Search {
+pub(crate) fn search(ops: &[Op], budget: Budget) -> Search {
     let watch = Stopwatch::start();
     let mut tree = Tree::new(ops);
     for choices in 1_u32.. {

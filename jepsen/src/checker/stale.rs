@@ -62,7 +62,7 @@ enum Absence {
 }
 
 /// Checks all stale reads. `evicts`: any key may vanish, so no absence says anything.
-pub fn stale(history: &History, allowance: Duration, evicts: bool) -> Option<Finding> {
+pub(crate) fn stale(history: &History, allowance: Duration, evicts: bool) -> Option<Finding> {
     let mutations = Mutations { evicts, ..Mutations::of(history) };
     let (mut verdict, mut count) = (Verdict::Valid, 0_usize);
     let (mut ageless, mut unchecked) = (0_usize, 0_usize);

@@ -69,7 +69,7 @@ enum Absence {
 }
 
 /// Checks all keys that were written with a time to live.
-pub fn ttl(history: &History) -> Option<Finding> {
+pub(crate) fn ttl(history: &History) -> Option<Finding> {
     let mut keys: BTreeMap<KeyId, Key> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         if let Some(id) = operation.key {

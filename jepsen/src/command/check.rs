@@ -12,13 +12,12 @@ use steadfast_cli::output::style::Format;
 use super::{CommandError, print, say};
 use crate::checker::{self, CounterExample, Results, Settings, Verdict};
 use crate::history::{
-    self, Account, Function, History, KeyId, Moment, Operation, Outcome, Part, Process, Value,
+    self, Account, Function, History, KeyId, Moment, Operation, Part, Process, Value,
 };
 use crate::report;
 use crate::run::{self, folder};
 
-/// The long help text.
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 Check the history of a run again.
 
 Examples:
@@ -99,7 +98,7 @@ pub(crate) fn exit(verdict: &Verdict, outcome: &run::Outcome) -> Exit {
 }
 
 /// Checks a history, and writes results and report into the folder of its run.
-pub fn conclude(
+pub(crate) fn conclude(
     dir: &Path,
     history: &History,
     settings: &Settings,
@@ -113,8 +112,7 @@ pub fn conclude(
     Ok(results)
 }
 
-/// Reads the history of a run.
-pub fn read(dir: &Path) -> Result<History, CommandError> {
+pub(crate) fn read(dir: &Path) -> Result<History, CommandError> {
     let path = dir.join(folder::HISTORY);
     if !path.is_file() {
         return Err(CommandError::NoRun(dir.to_owned()));
@@ -164,8 +162,7 @@ pub(crate) fn write(path: PathBuf, bytes: &[u8]) -> Result<(), CommandError> {
     fs::write(&path, bytes).map_err(|source| CommandError::Io { path, source })
 }
 
-/// Returns the results for people.
-pub fn table(history: &History, results: &Results) -> String {
+pub(crate) fn table(history: &History, results: &Results) -> String {
     let mut text = format!(
         "{}: {} operations, {} events",
         results.verdict.word(),
@@ -201,8 +198,7 @@ fn add(text: &mut String, line: &str) {
     write!(text, "\n{line}").expect("text takes text");
 }
 
-/// The long help text.
-pub const EXPORT_HELP: &str = "\
+pub(crate) const EXPORT_HELP: &str = "\
 Export the history of a run for other checkers.
 
 Examples:
@@ -224,7 +220,7 @@ pub struct Export {
 
 /// The forms that there are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Form {
+pub(crate) enum Form {
     /// Jepsen's format, written to DIR/history.edn
     Edn,
 }
@@ -244,7 +240,7 @@ impl Export {
 }
 
 /// Returns a history as EDN, one event a line, in their order.
-pub fn edn(history: &History) -> String {
+pub(crate) fn edn(history: &History) -> String {
     let mut lines: Vec<(u64, String)> = Vec::new();
     for operation in &history.operations {
         lines.push((operation.call.index, line(history, operation, operation.call, "invoke")));

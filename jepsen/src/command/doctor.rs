@@ -9,8 +9,7 @@ use crate::env::Kind;
 use crate::nemesis::Nemesis;
 use crate::probe::{Probe, Setup, probe};
 
-/// The long help text.
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 Shows which faults can be injected on this machine, and what to install for the others.
 
 Examples:

@@ -11,11 +11,11 @@ use steadfast_cli::exit::Exit;
 use crate::history::HistoryError;
 use crate::run::{RunError, folder};
 
-pub mod check;
-pub mod doctor;
-pub mod mutants;
-pub mod run;
-pub mod test_all;
+mod check;
+mod doctor;
+mod mutants;
+mod run;
+mod test_all;
 
 /// What it does, in a line.
 pub const ABOUT: &str = "Inject faults into a cluster and check its guarantees";
@@ -55,28 +55,22 @@ pub enum Command {
     Export(check::Export),
 }
 
-/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
-pub enum CommandError {
+pub(crate) enum CommandError {
     /// The run's options are invalid.
     #[error("{0}")]
     Asked(String),
-    /// The server binary was not found.
     #[error(transparent)]
     NoProgram(#[from] NotFound),
-    /// A run did not come to its end.
     #[error(transparent)]
     Run(#[from] RunError),
-    /// A folder holds no run.
     #[error("{0} holds no history: there is no {file}", file = folder::HISTORY)]
     NoRun(PathBuf),
-    /// The history is malformed.
     #[error("{path}: {source}")]
     History { path: PathBuf, source: HistoryError },
     /// The settings are malformed.
     #[error("{path}: {source}")]
     Settings { path: PathBuf, source: serde_json::Error },
-    /// A file cannot be read or written.
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
 }
@@ -105,8 +99,7 @@ impl Command {
 }
 
 impl CommandError {
-    /// Returns the exit code.
-    pub fn exit(&self) -> Exit {
+    pub(crate) fn exit(&self) -> Exit {
         match self {
             Self::Asked(_) | Self::NoRun(_) => Exit::Usage,
             Self::NoProgram(_)

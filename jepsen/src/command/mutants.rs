@@ -25,24 +25,22 @@ use crate::run::{self, Options, Outcome};
 const HEALTHY: Duration = Duration::from_secs(1);
 const NODES: u32 = 3;
 
-/// The result of one run.
 #[derive(Clone, Debug, serde::Serialize)]
-pub struct HuntResult {
+pub(crate) struct HuntResult {
     /// What caught it, and how. Empty: nothing did.
-    pub by: Vec<String>,
+    pub(crate) by: Vec<String>,
     /// Whether all is proven right.
-    pub green: bool,
+    pub(crate) green: bool,
     /// Why not, if nothing was caught either.
-    pub unknown: Option<String>,
+    pub(crate) unknown: Option<String>,
     /// How long it took, in seconds, from an empty folder to the verdict.
-    pub took_s: f64,
-    /// The run's folder.
-    pub folder: PathBuf,
+    pub(crate) took_s: f64,
+    pub(crate) folder: PathBuf,
 }
 
 impl Cell {
     /// Returns the faults that cannot be done there, and why.
-    pub fn missing(&self, setup: &Setup) -> Option<String> {
+    pub(crate) fn missing(&self, setup: &Setup) -> Option<String> {
         let kinds = self.schedule(NODES, 0).kinds();
         kinds.into_iter().find_map(|nemesis| {
             setup.missing(nemesis).map(|why| format!("{} {why}", nemesis.name()))
@@ -121,8 +119,7 @@ fn caught(results: &Results, outcome: &Outcome) -> Vec<String> {
     by
 }
 
-/// The long help text.
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 Runs clusters with one deliberate bug each and shows which check catches it. Then runs control
 clusters under the same faults, which must pass.
 
@@ -313,7 +310,6 @@ impl Row {
     }
 }
 
-/// Returns the kinds of a cell's faults.
 fn faults(cell: &Cell) -> String {
     let kinds = cell.schedule(3, 1).kinds();
     kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",")

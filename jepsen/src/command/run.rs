@@ -19,8 +19,7 @@ use crate::probe::{Probe, Setup};
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
-/// The long help text.
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 Starts a cluster of real processes, runs clients against it while injecting faults, heals it, reads
 everything back, and checks the client history.
 
@@ -99,7 +98,6 @@ pub struct Run {
     dir: Option<PathBuf>,
 }
 
-/// Kinds of faults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Nemeses(Vec<Nemesis>);
 
@@ -137,7 +135,6 @@ impl Run {
         Ok(check::exit(&verdict, &outcome))
     }
 
-    /// Returns what this means.
     fn options(&self, ours: bool, setup: Setup) -> Result<Options, String> {
         let protocol =
             self.protocol.unwrap_or(if ours { self.workload.protocol() } else { Protocol::Http });
@@ -274,7 +271,6 @@ fn node_environment() -> Vec<(String, String)> {
     NODE_VARIABLES.iter().filter_map(value).collect()
 }
 
-/// Waits for a termination signal.
 async fn termination_signal() -> &'static str {
     let listen = |kind| signal(kind).expect("the system lets signals be handled");
     let mut interrupt = listen(SignalKind::interrupt());
@@ -293,7 +289,6 @@ fn read_schedule(path: &Path) -> Result<Schedule, String> {
     serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Reads kinds of faults.
 fn nemeses(text: &str) -> Result<Nemeses, String> {
     use clap::ValueEnum;
     if text == "none" {

@@ -25,8 +25,7 @@ use crate::probe::Setup;
 use crate::run::{self, Options, Outcome, RunError};
 use crate::workload::{Protocol, Workload};
 
-/// The long help text.
-pub const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 Runs a series of workloads under faults, and summarises the results.
 
 Examples:
@@ -169,9 +168,7 @@ impl Common {
                 return Ok(());
             }
         };
-        let history = check::read(&options.folder)?;
-        let settings = check::settings(&options.folder)?;
-        let results = check::conclude(&options.folder, &history, &settings)?;
+        let (_, _, results) = check::check_folder(&options.folder)?;
         let exit = check::exit(&results.verdict, &outcome);
         ran.exit = exit as u8;
         let is_ill = matches!(exit, Exit::Unexpected | Exit::Unhealthy);
@@ -236,13 +233,9 @@ enum Profile {
 /// One run of a profile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cell {
-    /// What clients do.
     workload: Workload,
-    /// What they speak.
     protocol: Protocol,
-    /// What is broken.
     nemeses: Vec<Nemesis>,
-    /// For how long.
     time: Duration,
 }
 
@@ -252,7 +245,6 @@ impl Cell {
         Self { workload, protocol: workload.protocol(), nemeses, time }
     }
 
-    /// Returns the same over the Redis protocol.
     fn over_redis(self) -> Self {
         Self { protocol: Protocol::Redis, ..self }
     }
@@ -271,7 +263,6 @@ impl Cell {
 }
 
 impl Profile {
-    /// Returns what is run, in order.
     fn cells(self) -> Vec<Cell> {
         use Nemesis::{
             BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, Kill, Membership,
@@ -323,7 +314,6 @@ impl Profile {
 /// The result of a cell.
 #[derive(Clone, Debug, Serialize)]
 struct Ran {
-    /// What it is called.
     cell: String,
     /// `valid`, `invalid` or `unknown`; `skipped`; `failed`: it did not come to its end.
     verdict: &'static str,
@@ -337,7 +327,6 @@ struct Ran {
     ok: u64,
     /// Faults with evidence.
     faults: u64,
-    /// How long it took.
     seconds: u64,
     /// How often it was run: once more if too little was done.
     attempts: u32,
@@ -345,20 +334,15 @@ struct Ran {
     folder: Option<PathBuf>,
 }
 
-/// The result of all.
 #[derive(Clone, Debug, Serialize)]
 struct Summary {
-    /// Which cells they are.
     profile: String,
-    /// What everything was drawn from.
     seed: u64,
     /// The most severe verdict.
     verdict: &'static str,
-    /// What it exits with.
     exit: u8,
     /// Faults that cannot be done on this machine, of all cells.
     skipped: BTreeMap<&'static str, String>,
-    /// Each of them.
     cells: Vec<Ran>,
 }
 
@@ -388,13 +372,11 @@ impl Summary {
         Self { profile, seed, verdict, exit: exit as u8, skipped, cells }
     }
 
-    /// Returns the exit code.
     fn exit(&self) -> Exit {
         let found = BY_SEVERITY.iter().find(|(exit, _)| *exit as u8 == self.exit);
         found.map_or(Exit::Unexpected, |(exit, _)| *exit)
     }
 
-    /// Renders it as a table.
     fn table(&self) -> String {
         let width = self.cells.iter().map(|cell| cell.cell.len()).max().unwrap_or_default().max(4);
         let mut text = format!(
@@ -420,7 +402,6 @@ impl Summary {
         text
     }
 
-    /// Returns it as JUnit has it.
     fn junit(&self) -> String {
         let count = |verdicts: &[&str]| {
             self.cells.iter().filter(|cell| verdicts.contains(&cell.verdict)).count()

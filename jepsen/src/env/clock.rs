@@ -16,8 +16,7 @@ const FOLDERS: [&str; 5] =
 /// The variant for programs with threads.
 const LIBRARY: &str = "libfaketimeMT.so.1";
 
-/// Returns the path of libfaketime.
-pub fn library() -> Result<PathBuf, ToolError> {
+pub(crate) fn library() -> Result<PathBuf, ToolError> {
     let files = FOLDERS.map(|folder| Path::new("/usr").join(folder).join("faketime").join(LIBRARY));
     let missing = ToolError::Missing { name: "libfaketime", package: "faketime" };
     files.into_iter().find(|file| file.is_file()).ok_or(missing)
@@ -27,7 +26,6 @@ pub fn library() -> Result<PathBuf, ToolError> {
 #[derive(Debug)]
 pub struct Clock {
     library: PathBuf,
-    /// Holds the offset.
     file: PathBuf,
     /// The processes that have used it.
     pids: Vec<u32>,
@@ -68,7 +66,7 @@ impl Clock {
     }
 
     /// Returns whether this process has the library loaded, and a program that reads the clock finds it so far ahead.
-    pub fn is_ahead_for(&self, pid: u32, offset_ms: i64) -> bool {
+    pub(crate) fn is_ahead_for(&self, pid: u32, offset_ms: i64) -> bool {
         let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
         let readings = (date_ms(&[]), date_ms(&self.environment()), date_ms(&[]));
         let (Some(before), Some(read), Some(after)) = readings else { return false };

@@ -16,9 +16,7 @@ use rand::rngs::StdRng;
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use serde::{Deserialize, Serialize};
 
-use crate::env::system::{
-    FSFREEZE, HostChange, Ledger, MKFS, MOUNT, UMOUNT, is_mounted, run_blocking, text,
-};
+use crate::env::system::{FSFREEZE, HostChange, Ledger, MKFS, MOUNT, UMOUNT, run_blocking, text};
 use crate::env::{EnvError, cannot};
 
 /// What a disk holds. The file is sparse.
@@ -31,11 +29,10 @@ const CANARY_BYTES: usize = 128 << 10;
 const CANARY: &str = "canary";
 const BALLAST: &str = "ballast";
 
-/// The disk of a node.
 #[derive(Clone, Debug)]
-pub struct Disk {
+pub(crate) struct Disk {
     /// Where it is mounted.
-    pub at: PathBuf,
+    pub(crate) at: PathBuf,
     image: PathBuf,
     /// Seconds between two commits of its journal; `None`: as the system does.
     commit_s: Option<u32>,
@@ -43,16 +40,16 @@ pub struct Disk {
 
 /// What a power cut took.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Lost {
+pub(crate) struct Lost {
     /// Bytes that the node had written and that are gone or as they were before.
-    pub node_bytes: u64,
+    pub(crate) node_bytes: u64,
     /// The same of bytes that the harness wrote just before.
-    pub canary_bytes: u64,
+    pub(crate) canary_bytes: u64,
 }
 
 impl Disk {
     /// Makes the file, the file system and the mount.
-    pub async fn make(
+    pub(crate) async fn make(
         folder: &Path,
         node: u32,
         commit_s: Option<u32>,
@@ -80,21 +77,20 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes the file, which must not be mounted.
-    pub fn remove(&self) -> io::Result<()> {
+    pub(crate) fn remove(&self) -> io::Result<()> {
         fs::remove_file(&self.image)?;
         fs::remove_dir(&self.at)
     }
 
     /// Writes a canary, which the next cut is to take.
-    pub fn write_canary(&self) -> io::Result<()> {
+    pub(crate) fn write_canary(&self) -> io::Result<()> {
         // New contents each time, so a surviving old canary cannot pass for this one.
         let bytes = rand::random::<[u8; 8]>().repeat(CANARY_BYTES / 8);
         File::create(self.at.join(CANARY))?.write_all(&bytes)
     }
 
     /// Cuts the power of a disk whose node was just killed, and switches it on again.
-    pub async fn cut(&self) -> Result<Lost, EnvError> {
+    pub(crate) async fn cut(&self) -> Result<Lost, EnvError> {
         let before = self.read().await;
         let at = self.at.clone();
         run_blocking(move || shut_down(&at))
@@ -111,32 +107,27 @@ impl Disk {
     }
 
     /// Blocks all writeback, including data that is already buffered.
-    pub async fn freeze(&self) -> Result<(), EnvError> {
+    pub(crate) async fn freeze(&self) -> Result<(), EnvError> {
         FSFREEZE.run(&["--freeze", text(&self.at)]).await?;
         Ok(())
     }
 
     /// Lets everybody write again.
-    pub async fn thaw(&self) -> Result<(), EnvError> {
+    pub(crate) async fn thaw(&self) -> Result<(), EnvError> {
         FSFREEZE.run(&["--unfreeze", text(&self.at)]).await?;
         Ok(())
     }
 
     /// Fills it, and returns with how many bytes.
-    pub async fn fill(&self) -> Result<u64, EnvError> {
+    pub(crate) async fn fill(&self) -> Result<u64, EnvError> {
         let path = self.at.join(BALLAST);
         let filled = run_blocking(move || fill(&path)).await;
         filled.map_err(|error| cannot(&format!("{} cannot be filled", self.at.display()), error))
     }
 
     /// Makes room again.
-    pub fn clear(&self) -> io::Result<()> {
+    pub(crate) fn clear(&self) -> io::Result<()> {
         fs::remove_file(self.at.join(BALLAST))
-    }
-
-    /// Returns whether it is mounted.
-    pub fn is_mounted(&self) -> bool {
-        is_mounted(&self.at)
     }
 }
 
@@ -241,7 +232,7 @@ const LENGTH: std::ops::Range<usize> = 76..80;
 /// What is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Part {
+pub(crate) enum Part {
     /// The header of a batch in the middle of the log.
     Header,
     /// The payload of one.
@@ -252,25 +243,21 @@ pub enum Part {
     Snapshot,
 }
 
-/// How.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum How {
-    /// One bit is flipped.
+pub(crate) enum How {
     Flip,
-    /// The file ends there.
     Truncate,
 }
 
-/// What was done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Damage {
+pub(crate) struct Damage {
     /// The file, within the node's directory.
-    pub file: PathBuf,
+    pub(crate) file: PathBuf,
     /// From which byte on.
-    pub offset: u64,
+    pub(crate) offset: u64,
     /// How many bytes are not what they were.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 /// A batch of the log.
@@ -291,7 +278,7 @@ struct Batch {
 /// ```
 ///
 /// Damages what the node has in this directory. `None`: it has nothing of that sort.
-pub fn damage(
+pub(crate) fn damage(
     data: &Path,
     part: Part,
     how: How,

@@ -24,12 +24,12 @@ use tokio::net::TcpListener;
 
 use crate::workload::Protocol;
 
-pub mod clock;
-pub mod disk;
+pub(crate) mod clock;
+pub(crate) mod disk;
 mod network;
-pub mod node;
-pub mod process;
-pub mod system;
+pub(crate) mod node;
+pub(crate) mod process;
+pub(crate) mod system;
 
 use clock::Clock;
 use disk::Disk;
@@ -47,11 +47,11 @@ const PEER_PORT: u16 = 7401;
 const REDIS_DISTANCE: u16 = 200;
 const REDIS_CLUSTER_DISTANCE: u16 = 300;
 /// What an environment with namespaces cannot do without.
-pub const NEEDED: [Tool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
+pub(crate) const NEEDED: [Tool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
 
 /// Where nodes live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Separate network namespaces and disks. Requires root.
     Netns,
     /// Loopback and plain directories.
@@ -60,39 +60,30 @@ pub enum Kind {
 
 /// One direction between two machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-pub struct Link {
-    /// Who sends.
-    pub from: u32,
-    /// To whom.
-    pub to: u32,
+pub(crate) struct Link {
+    pub(crate) from: u32,
+    pub(crate) to: u32,
 }
 
 /// The environment to create.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    /// Where nodes live.
-    pub kind: Kind,
-    /// How many.
-    pub nodes: u32,
+pub(crate) struct Plan {
+    pub(crate) kind: Kind,
+    pub(crate) nodes: u32,
     /// The run's folder, absolute.
-    pub folder: PathBuf,
-    /// The program of the nodes.
-    pub program: PathBuf,
-    /// Variables of the nodes' environment.
-    pub environment: Vec<(String, String)>,
+    pub(crate) folder: PathBuf,
+    pub(crate) program: PathBuf,
+    pub(crate) environment: Vec<(String, String)>,
     /// Seconds between two commits of a disk's journal; `None`: as the system does.
-    pub commit_s: Option<u32>,
-    /// What clients speak.
-    pub protocol: Protocol,
+    pub(crate) commit_s: Option<u32>,
+    pub(crate) protocol: Protocol,
 }
 
 /// Why an environment could not be made or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvError {
-    /// A tool could not.
     #[error(transparent)]
     Tool(#[from] ToolError),
-    /// Something else could not.
     #[error("{0}")]
     Other(String),
 }
@@ -110,11 +101,11 @@ pub(crate) fn cannot(what: &str, why: impl std::fmt::Display) -> EnvError {
 
 /// The nodes with their network and disks.
 #[derive(Debug)]
-pub struct Env {
+pub(crate) struct Env {
     /// The nodes, by id from 1.
-    pub nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     /// Their disks, if they have some.
-    pub disks: Vec<Disk>,
+    pub(crate) disks: Vec<Disk>,
     network: Network,
     ledger: Option<Ledger>,
 }
@@ -126,14 +117,14 @@ enum Network {
 }
 
 /// Cleans up after earlier runs and returns their names.
-pub fn heal() -> Result<Vec<String>, EnvError> {
+pub(crate) fn heal() -> Result<Vec<String>, EnvError> {
     let (healed, left) = system::heal(Path::new(LEDGERS));
     if left.is_empty() { Ok(healed) } else { Err(stays(&left)) }
 }
 
 impl Env {
     /// Creates the network and disks. The nodes do not run yet.
-    pub async fn make(plan: &Plan) -> Result<Self, EnvError> {
+    pub(crate) async fn make(plan: &Plan) -> Result<Self, EnvError> {
         match plan.kind {
             Kind::Netns => Self::make_netns(plan).await,
             Kind::Local => Self::make_local(plan).await,
@@ -216,7 +207,7 @@ impl Env {
     }
 
     /// Gives each node a wall clock of its own, from its next start on.
-    pub fn add_clocks(&mut self) -> Result<(), EnvError> {
+    pub(crate) fn add_clocks(&mut self) -> Result<(), EnvError> {
         for node in &mut self.nodes {
             node.clock = Some(Clock::new(node.server.log().with_extension("clock"))?);
         }
@@ -224,14 +215,14 @@ impl Env {
     }
 
     /// Records a node's machine: proxies identify senders by node id.
-    pub fn set_machine(&self, node: u32, machine: u32) {
+    pub(crate) fn set_machine(&self, node: u32, machine: u32) {
         if let Network::Proxies(proxies) = &self.network {
             proxies.set_machine(node, machine);
         }
     }
 
     /// Drops traffic on these links.
-    pub async fn cut(&self, links: &[Link]) -> Result<(), EnvError> {
+    pub(crate) async fn cut(&self, links: &[Link]) -> Result<(), EnvError> {
         for &link in links {
             match &self.network {
                 Network::Bridge(bridge) => bridge.cut(link).await?,
@@ -242,7 +233,7 @@ impl Env {
     }
 
     /// Restores the links. Returns how many packets were dropped.
-    pub async fn heal(&self, links: &[Link]) -> Result<u64, EnvError> {
+    pub(crate) async fn heal(&self, links: &[Link]) -> Result<u64, EnvError> {
         let mut lost = 0;
         for &link in links {
             match &self.network {
@@ -254,7 +245,7 @@ impl Env {
     }
 
     /// Returns how many bytes a partition has held back, for proxy networks.
-    pub fn held(&self) -> Option<u64> {
+    pub(crate) fn held(&self) -> Option<u64> {
         match &self.network {
             Network::Bridge(_) => None,
             Network::Proxies(proxies) => Some(proxies.held()),
@@ -262,14 +253,14 @@ impl Env {
     }
 
     /// Records a helper process in the ledger, so it cannot outlive the run.
-    pub fn note(&mut self, process: Process) -> Result<(), EnvError> {
+    pub(crate) fn note(&mut self, process: Process) -> Result<(), EnvError> {
         let Some(ledger) = &mut self.ledger else { return Ok(()) };
         let noted = ledger.note(&HostChange::Process(process));
         noted.map_err(|error| cannot("the ledger cannot be written", error))
     }
 
     /// Removes all of it. `keep`: leave the disks' files, unmounted, for somebody to look at.
-    pub fn remove(mut self, keep: bool) -> Result<(), EnvError> {
+    pub(crate) fn remove(mut self, keep: bool) -> Result<(), EnvError> {
         self.clear()?;
         if !keep {
             for disk in &self.disks {

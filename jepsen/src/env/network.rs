@@ -88,12 +88,10 @@ impl Bridge {
         Ok(())
     }
 
-    /// Returns the namespace of a node.
     pub(super) fn namespace(&self, node: u32) -> String {
         format!("{}n{node}", self.name)
     }
 
-    /// Returns the address of a node.
     pub(super) fn address(&self, node: u32) -> Ipv4Addr {
         self.address_at(u8::try_from(node).expect("there are few nodes"))
     }
@@ -160,7 +158,6 @@ const MAGIC: &[u8; 8] = b"steadfst";
 const HEAD_BYTES: usize = 40;
 /// The offset of the dialling node's id in the handshake.
 const FROM: std::ops::Range<usize> = 28..32;
-/// What is passed on at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// What proxies know of the network.
@@ -240,7 +237,6 @@ impl Proxies {
         });
     }
 
-    /// Knows on which machine a node is.
     pub(super) fn set_machine(&self, node: u32, machine: u32) {
         self.network.machines.lock().unwrap_or_else(PoisonError::into_inner).insert(node, machine);
     }
@@ -252,7 +248,6 @@ impl Proxies {
         });
     }
 
-    /// Lets it pass again.
     pub(super) fn heal(&self, link: Link) {
         self.network.cut.send_modify(|cut| {
             cut.remove(&link);

@@ -22,75 +22,64 @@ const LEFT: [&str; 2] = ["stopped", "was removed from the cluster"];
 
 /// A node's configuration.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub(crate) struct Place {
     /// The number of its machine, from 1. It equals the node id right after bootstrap.
-    pub id: u32,
-    /// Where it listens for clients.
-    pub http: SocketAddr,
-    /// Where it listens for its peers.
-    pub peer: SocketAddr,
+    pub(crate) id: u32,
+    pub(crate) http: SocketAddr,
+    pub(crate) peer: SocketAddr,
     /// Where its peers are told to reach it.
-    pub advertise_peer: SocketAddr,
+    pub(crate) advertise_peer: SocketAddr,
     /// Where it listens for clients that speak the Redis protocol, if it does.
-    pub redis: Option<RedisPorts>,
-    /// Its data directory.
-    pub data: PathBuf,
+    pub(crate) redis: Option<RedisPorts>,
+    pub(crate) data: PathBuf,
     /// The command prefix that starts the program in its namespace.
-    pub prefix: Vec<OsString>,
-    /// The program.
-    pub program: PathBuf,
-    /// Variables that it finds in its environment.
-    pub environment: Vec<(String, String)>,
+    pub(crate) prefix: Vec<OsString>,
+    pub(crate) program: PathBuf,
+    pub(crate) environment: Vec<(String, String)>,
 }
 
-/// A node. It is killed when dropped.
 #[derive(Debug)]
-pub struct Node {
-    /// What it is made of.
-    pub place: Place,
+pub(crate) struct Node {
+    pub(crate) place: Place,
     /// How it ended, each time that it did so by itself.
-    pub ended: Vec<String>,
+    pub(crate) ended: Vec<String>,
     /// Its message if it refused to start; it is not restarted then.
-    pub refused: Option<String>,
+    pub(crate) refused: Option<String>,
     /// It was removed from the cluster and exited, so its data is useless.
-    pub left: bool,
+    pub(crate) left: bool,
     /// Its wall clock, if that is not the machine's.
-    pub clock: Option<Clock>,
-    /// Its process and its log.
-    pub server: ServerProcess,
+    pub(crate) clock: Option<Clock>,
+    pub(crate) server: ServerProcess,
 }
 
 impl Node {
-    /// Makes a node that does not run yet.
-    pub fn new(place: Place, log: PathBuf) -> Self {
+    pub(crate) fn new(place: Place, log: PathBuf) -> Self {
         let server = ServerProcess::new(log);
         Self { place, ended: Vec::new(), refused: None, left: false, clock: None, server }
     }
 
-    /// Returns where clients reach it.
-    pub fn endpoint(&self) -> String {
+    pub(crate) fn endpoint(&self) -> String {
         format!("http://{}", self.place.http)
     }
 
-    /// Returns its process, if it has one.
-    pub fn process(&self) -> Option<Process> {
+    pub(crate) fn process(&self) -> Option<Process> {
         Process::find(self.server.pid()?)
     }
 
     /// Records that it exited by refusing its data, which is correct behaviour.
-    pub fn refuse(&mut self, why: String) {
+    pub(crate) fn refuse(&mut self, why: String) {
         self.ended.pop();
         self.refused = Some(why);
     }
 
     /// Removes what it has, so that it starts as a new one.
-    pub fn wipe(&mut self) -> io::Result<()> {
+    pub(crate) fn wipe(&mut self) -> io::Result<()> {
         self.left = false;
         fs::remove_dir_all(&self.place.data)
     }
 
     /// Starts it, if it is down and may go on.
-    pub fn start(&mut self) -> io::Result<()> {
+    pub(crate) fn start(&mut self) -> io::Result<()> {
         if !self.server.is_down() || self.refused.is_some() {
             return Ok(());
         }
@@ -111,19 +100,18 @@ impl Node {
     }
 
     /// Sends SIGKILL without waiting, so that several nodes can die at once.
-    pub fn send_kill(&mut self) {
+    pub(crate) fn send_kill(&mut self) {
         self.reap();
         self.server.signal(Signal::KILL);
     }
 
-    /// Kills it, as `kill -9` does.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.send_kill();
         self.server.wait();
     }
 
     /// Sends SIGSTOP. Returns its process once stopped; `None` if it exited meanwhile.
-    pub async fn pause(&mut self) -> Option<Process> {
+    pub(crate) async fn pause(&mut self) -> Option<Process> {
         let process = self.process().filter(|_| self.server.is_running())?;
         self.server.pause();
         let has_stopped = async || process.is_stopped().then_some(()).ok_or(());
@@ -133,7 +121,7 @@ impl Node {
     }
 
     /// Notices whether it has ended by itself.
-    pub fn reap(&mut self) -> bool {
+    pub(crate) fn reap(&mut self) -> bool {
         let Some(status) = self.server.reap() else { return false };
         if logged_removal(&self.server.output()) {
             self.left = true;
@@ -145,7 +133,7 @@ impl Node {
 
     /// Waits until it has ended as it was asked to, and kills it if it does not. Returns whether it
     /// ended as it should.
-    pub async fn end(&mut self) -> bool {
+    pub(crate) async fn end(&mut self) -> bool {
         let has_exited = async || self.server.has_exited().then_some(()).ok_or(());
         let in_time = wait_until_ready(&[], STOP_MAX, has_exited).await.is_ok();
         let status = self.server.reap().filter(|_| in_time);

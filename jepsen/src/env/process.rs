@@ -7,41 +7,39 @@ use serde::{Deserialize, Serialize};
 
 /// Pids are reused, so a process is identified by its pid and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
-    /// Its id.
-    pub pid: u32,
+pub(crate) struct Process {
+    pub(crate) pid: u32,
     /// When it started, in ticks since the machine did.
-    pub started: u64,
+    pub(crate) started: u64,
 }
 
 impl Process {
     /// Returns the process that has this id now.
-    pub fn find(pid: u32) -> Option<Self> {
+    pub(crate) fn find(pid: u32) -> Option<Self> {
         Some(Self { pid, started: stat(pid)?.started })
     }
 
-    /// Returns this process.
-    pub fn own() -> Self {
+    pub(crate) fn own() -> Self {
         Self::find(std::process::id()).expect("a process finds itself in /proc")
     }
 
     /// Returns whether it is there and not only waiting to be reaped.
-    pub fn is_alive(self) -> bool {
+    pub(crate) fn is_alive(self) -> bool {
         self.state().is_some_and(|state| state != 'Z')
     }
 
     /// Returns its state: R, S, D, T, Z...
-    pub fn state(self) -> Option<char> {
+    pub(crate) fn state(self) -> Option<char> {
         stat(self.pid).filter(|stat| stat.started == self.started).map(|stat| stat.state)
     }
 
     /// Returns whether it is stopped: state T, or t under a tracer.
-    pub fn is_stopped(self) -> bool {
+    pub(crate) fn is_stopped(self) -> bool {
         self.state().is_some_and(|state| matches!(state, 'T' | 't'))
     }
 
     /// Sends it a signal, if it is still there.
-    pub fn signal(self, signal: Signal) -> bool {
+    pub(crate) fn signal(self, signal: Signal) -> bool {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         self.is_alive() && pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
     }

@@ -16,31 +16,28 @@ use crate::history::Stopwatch;
 
 /// A program that is not ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tool {
-    /// What it is called.
-    pub name: &'static str,
-    /// The package that has it.
-    pub package: &'static str,
+pub(crate) struct Tool {
+    pub(crate) name: &'static str,
+    pub(crate) package: &'static str,
 }
 
 /// Links, addresses and namespaces.
-pub const IP: Tool = Tool { name: "ip", package: "iproute2" };
+pub(crate) const IP: Tool = Tool { name: "ip", package: "iproute2" };
 /// Rules for packets.
-pub const TC: Tool = Tool { name: "tc", package: "iproute2" };
+pub(crate) const TC: Tool = Tool { name: "tc", package: "iproute2" };
 /// Starts a program in a namespace.
-pub const NSENTER: Tool = Tool { name: "nsenter", package: "util-linux" };
+pub(crate) const NSENTER: Tool = Tool { name: "nsenter", package: "util-linux" };
 /// Makes a file system.
-pub const MKFS: Tool = Tool { name: "mkfs.ext4", package: "e2fsprogs" };
+pub(crate) const MKFS: Tool = Tool { name: "mkfs.ext4", package: "e2fsprogs" };
 /// Mounts it, through a loop device that goes with the mount.
-pub const MOUNT: Tool = Tool { name: "mount", package: "mount" };
-/// Unmounts it.
-pub const UMOUNT: Tool = Tool { name: "umount", package: "mount" };
+pub(crate) const MOUNT: Tool = Tool { name: "mount", package: "mount" };
+pub(crate) const UMOUNT: Tool = Tool { name: "umount", package: "mount" };
 /// Lists and frees loop devices.
-pub const LOSETUP: Tool = Tool { name: "losetup", package: "mount" };
+pub(crate) const LOSETUP: Tool = Tool { name: "losetup", package: "mount" };
 /// Keeps a file system from writing.
-pub const FSFREEZE: Tool = Tool { name: "fsfreeze", package: "util-linux" };
+pub(crate) const FSFREEZE: Tool = Tool { name: "fsfreeze", package: "util-linux" };
 /// Lets system calls fail.
-pub const STRACE: Tool = Tool { name: "strace", package: "strace" };
+pub(crate) const STRACE: Tool = Tool { name: "strace", package: "strace" };
 
 /// Where tools for administrators are, also where `PATH` does not say so.
 const FOLDERS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
@@ -48,17 +45,14 @@ const FOLDERS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
 /// Why a tool did not do what it was asked to.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
-    /// It is not there.
     #[error("{name} is not installed: apt-get install {package}")]
     Missing { name: &'static str, package: &'static str },
-    /// It could not.
     #[error("`{line}` failed: {why}")]
     Failed { line: String, why: String },
 }
 
 impl Tool {
-    /// Returns where it is.
-    pub fn path(&self) -> Result<PathBuf, ToolError> {
+    pub(crate) fn path(&self) -> Result<PathBuf, ToolError> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders = std::env::split_paths(&path).chain(FOLDERS.map(PathBuf::from));
         let mut files = folders.map(|folder| folder.join(self.name));
@@ -67,7 +61,7 @@ impl Tool {
     }
 
     /// Runs it to its end, and returns what it printed.
-    pub fn run_now(&self, arguments: &[&str]) -> Result<String, ToolError> {
+    pub(crate) fn run_now(&self, arguments: &[&str]) -> Result<String, ToolError> {
         let line = format!("{} {}", self.name, arguments.join(" "));
         let failed = |why: String| ToolError::Failed { line: line.clone(), why };
         let ended = Command::new(self.path()?).args(arguments).stdin(Stdio::null()).output();
@@ -80,7 +74,7 @@ impl Tool {
     }
 
     /// Runs it to its end while other tasks go on.
-    pub async fn run(self, arguments: &[&str]) -> Result<String, ToolError> {
+    pub(crate) async fn run(self, arguments: &[&str]) -> Result<String, ToolError> {
         let arguments: Vec<_> = arguments.iter().map(|&one| one.to_owned()).collect();
         run_blocking(move || {
             self.run_now(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
@@ -90,7 +84,9 @@ impl Tool {
 }
 
 /// Does what blocks on another thread.
-pub async fn run_blocking<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    what: impl FnOnce() -> T + Send + 'static,
+) -> T {
     match tokio::task::spawn_blocking(what).await {
         Ok(done) => done,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -98,17 +94,17 @@ pub async fn run_blocking<T: Send + 'static>(what: impl FnOnce() -> T + Send + '
 }
 
 /// Returns a path as an argument. The harness makes all of its paths, in UTF-8.
-pub fn text(path: &Path) -> &str {
+pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("the run's folder was checked to be UTF-8")
 }
 
 /// Makes every sync of a process fail with EIO, from when strace attaches until the child is killed.
-pub fn fail_syncs(pid: u32) -> Result<Child, EnvError> {
+pub(crate) fn fail_syncs(pid: u32) -> Result<Child, EnvError> {
     trace(pid, "inject=fdatasync,fsync:error=EIO")
 }
 
 /// Makes every sync of data take six seconds, likewise.
-pub fn slow_syncs(pid: u32) -> Result<Child, EnvError> {
+pub(crate) fn slow_syncs(pid: u32) -> Result<Child, EnvError> {
     trace(pid, "inject=fdatasync:delay_enter=6000000")
 }
 
@@ -123,21 +119,19 @@ fn trace(pid: u32, inject: &str) -> Result<Child, EnvError> {
         .map_err(|error| cannot("strace does not start", error))
 }
 
-pub fn kill_and_wait(mut child: Child) {
+pub(crate) fn kill_and_wait(mut child: Child) {
     // Both fail only if it has ended already.
     drop(child.kill());
     drop(child.wait());
 }
 
-/// Returns whether a tracer is attached to a process.
-pub fn is_traced(pid: u32) -> bool {
+pub(crate) fn is_traced(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
     tracer.is_some_and(|tracer| tracer.trim() != "0")
 }
 
-/// Where ledgers are.
-pub const LEDGERS: &str = "/run/steadfast-jepsen";
+pub(crate) const LEDGERS: &str = "/run/steadfast-jepsen";
 
 /// How long cleanup may take: the kernel frees a loop device only after its last user.
 const GONE_MAX: Duration = Duration::from_secs(10);
@@ -149,18 +143,14 @@ const LOCK: &str = "lock";
 /// Something outside of the run's folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum HostChange {
+pub(crate) enum HostChange {
     /// Whose ledger this is. The first line.
     Owner(Process),
-    /// A process.
     Process(Process),
-    /// A network namespace.
     Namespace(String),
-    /// A link of the network.
     Link(String),
     /// A file system, mounted through a loop device.
     Mount {
-        /// Where.
         at: PathBuf,
         /// The file that holds it.
         image: PathBuf,
@@ -177,14 +167,14 @@ pub enum HostChange {
 /// Runs may be concurrent: each cleans up only after dead processes, and cleanup and network
 /// allocation happen under a lock ([`turn`]).
 #[derive(Debug)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     path: PathBuf,
     file: File,
 }
 
 impl Ledger {
     /// Begins a ledger for the run called `run`.
-    pub fn begin(folder: &Path, run: &str) -> io::Result<Self> {
+    pub(crate) fn begin(folder: &Path, run: &str) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         let path = folder.join(format!("{run}.jsonl"));
         let file = File::options().create_new(true).append(true).open(&path)?;
@@ -194,7 +184,7 @@ impl Ledger {
     }
 
     /// Writes down what is about to be made.
-    pub fn note(&mut self, made: &HostChange) -> io::Result<()> {
+    pub(crate) fn note(&mut self, made: &HostChange) -> io::Result<()> {
         let mut line = serde_json::to_vec(made).expect("it becomes JSON");
         line.push(b'\n');
         self.file.write_all(&line)?;
@@ -203,13 +193,13 @@ impl Ledger {
 
     /// Undoes all that it lists. Returns what could not be undone; if that is nothing, the ledger
     /// is gone.
-    pub fn undo(&self) -> Vec<String> {
+    pub(crate) fn undo(&self) -> Vec<String> {
         undo(&self.path)
     }
 }
 
 /// Takes the machine-wide lock, which is held until the result is dropped or this process exits.
-pub fn turn(folder: &Path) -> io::Result<File> {
+pub(crate) fn turn(folder: &Path) -> io::Result<File> {
     fs::create_dir_all(folder)?;
     let lock = File::options().create(true).append(true).open(folder.join(LOCK))?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
@@ -217,7 +207,7 @@ pub fn turn(folder: &Path) -> io::Result<File> {
 }
 
 /// Undoes what runs left behind whose process is gone. Returns what was done, and what could not be.
-pub fn heal(folder: &Path) -> (Vec<String>, Vec<String>) {
+pub(crate) fn heal(folder: &Path) -> (Vec<String>, Vec<String>) {
     if !folder.exists() {
         return (Vec::new(), Vec::new());
     }
@@ -325,8 +315,7 @@ impl HostChange {
     }
 }
 
-/// Returns whether something is mounted there.
-pub fn is_mounted(at: &Path) -> bool {
+pub(crate) fn is_mounted(at: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     mounts.lines().any(|line| line.split(' ').nth(1) == Some(text(at)))
 }

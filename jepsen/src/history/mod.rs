@@ -12,7 +12,7 @@
 //! of the run on one monotonic clock: an invocation is stamped before its first byte is sent, a
 //! completion after the last byte of the response is read.
 //!
-//! Written by a [`Recorder`], read back as a [`History`] of operations.
+//! Written by a `Recorder`, read back as a [`History`] of operations.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,8 +25,7 @@ mod recorder;
 pub use operations::{
     Change, Fault, History, HistoryError, KeyId, Moment, Operation, Outcome, Pairing, faults, read,
 };
-pub(crate) use recorder::Stopwatch;
-pub use recorder::{Begun, Call, End, Recorder};
+pub(crate) use recorder::{Begun, Call, End, Recorder, Stopwatch};
 
 /// One line of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ use super::{Answer, Event, Function, Kind, Part, Process, Replica};
 /// A line that cannot be written does not stop the clients: from then on nothing is written, and
 /// [`Recorder::finish`] says so.
 #[derive(Debug)]
-pub struct Recorder {
+pub(crate) struct Recorder {
     began: Stopwatch,
     file: Mutex<Lines<BufWriter<File>>>,
 }
@@ -31,21 +31,18 @@ struct Lines<W: Write> {
 
 /// What a client is about to do.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub(crate) struct Call {
     /// Which client: a number that is not used again after an operation that ended in `info`.
-    pub process: u64,
-    /// What it does.
-    pub function: Function,
-    /// The key it does it to.
-    pub key: Option<String>,
+    pub(crate) process: u64,
+    pub(crate) function: Function,
+    pub(crate) key: Option<String>,
     /// What it asks for, and whom.
-    pub asked: Answer,
+    pub(crate) asked: Answer,
 }
 
 /// How an operation ended.
 #[derive(Clone, Debug)]
-pub enum End {
-    /// It was done.
+pub(crate) enum End {
     Ok(Answer),
     /// It was certainly not done, and never will be: why.
     Fail(String),
@@ -58,18 +55,18 @@ pub enum End {
 /// An operation that has begun, and is to be completed.
 #[must_use = "complete it, or leave it open on purpose: then its process must not be used again"]
 #[derive(Debug)]
-pub struct Begun(Call);
+pub(crate) struct Begun(Call);
 
 impl Recorder {
     /// Begins a history in a new file. Its time begins now.
-    pub fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let out = BufWriter::with_capacity(1 << 16, File::create_new(path)?);
         let file = Mutex::new(Lines { out, count: 0, failed: None });
         Ok(Self { began: Stopwatch::start(), file })
     }
 
     /// Records that an operation begins. To be called before its first byte is sent.
-    pub fn invoke(&self, call: Call) -> Begun {
+    pub(crate) fn invoke(&self, call: Call) -> Begun {
         let key = call.key.clone();
         let event = blank(Process::Client(call.process), Kind::Invoke, call.function);
         self.append(Event { key, answer: call.asked.clone(), ..event });
@@ -77,7 +74,7 @@ impl Recorder {
     }
 
     /// Records how an operation ended. To be called once the last byte of its answer was read.
-    pub fn complete(&self, Begun(call): Begun, end: End) {
+    pub(crate) fn complete(&self, Begun(call): Begun, end: End) {
         let value = call.asked.value;
         let (kind, error, answer) = match end {
             End::Ok(answer) => (Kind::Ok, None, answer),
@@ -90,21 +87,20 @@ impl Recorder {
     }
 
     /// Records what was broken or repaired, and hands all lines so far to the operating system.
-    pub fn nemesis(&self, kind: Kind, function: Function, fault: serde_json::Value) {
+    pub(crate) fn nemesis(&self, kind: Kind, function: Function, fault: serde_json::Value) {
         let event = blank(Process::Harness(Part::Nemesis), kind, function);
         self.append(Event { fault: Some(fault), ..event });
         self.lines().flush();
     }
 
     /// Records what the replicas of a shard said of their state.
-    pub fn compare(&self, shard: u32, replicas: Vec<Replica>) {
+    pub(crate) fn compare(&self, shard: u32, replicas: Vec<Replica>) {
         let event = blank(Process::Harness(Part::Observer), Kind::Info, Function::Compare);
         let answer = Answer { shard: Some(shard), ..Answer::default() };
         self.append(Event { answer, replicas: Some(replicas), ..event });
     }
 
-    /// Marks the end.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.append(blank(Process::Harness(Part::Observer), Kind::Info, Function::End));
     }
 
@@ -116,7 +112,7 @@ impl Recorder {
     }
 
     /// Writes what is left and returns the count of lines, or why the history is incomplete.
-    pub fn finish(&self) -> io::Result<u64> {
+    pub(crate) fn finish(&self) -> io::Result<u64> {
         let mut lines = self.lines();
         lines.flush();
         match lines.failed.take() {
@@ -163,13 +159,11 @@ fn blank(process: Process, kind: Kind, function: Function) -> Event {
 pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Starts one.
     #[expect(clippy::disallowed_methods, reason = "the one door; histories are of real time")]
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// Returns how long ago it was started.
     pub(crate) fn elapsed(self) -> Duration {
         self.0.elapsed()
     }

@@ -29,7 +29,6 @@ use crate::nemesis::{Fault, Shape, Target};
 const DECIDE_MAX: Duration = Duration::from_secs(15);
 /// The messages of a node that refuses its data directory (docs/troubleshooting.md).
 const REFUSALS: [&str; 2] = ["is damaged", "and was durable up to"];
-/// Lines of a node's log that are kept.
 const LINES_MAX: usize = 4;
 
 impl Testbed {
@@ -145,7 +144,7 @@ pub(super) struct Staged {
 
 impl Testbed {
     /// Copies every node's directory, for [`Testbed::restore_old_directory`].
-    pub fn keep_directories(&self) -> Result<(), EnvError> {
+    pub(crate) fn keep_directories(&self) -> Result<(), EnvError> {
         for node in &self.env.nodes {
             copy(&node.place.data, &node.place.data.with_extension("founded"))
                 .map_err(|error| failed(node.place.id, &error))?;
@@ -219,7 +218,6 @@ fn failed(id: u32, error: &io::Error) -> EnvError {
     EnvError::Other(format!("the directory of n{id}: {error}"))
 }
 
-/// Copies a directory and all in it.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {

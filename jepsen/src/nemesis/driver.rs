@@ -21,8 +21,8 @@ const REST: Duration = Duration::from_secs(3);
 
 /// Injects and heals faults.
 #[derive(Debug)]
-pub struct Driver {
-    pub testbed: Testbed,
+pub(crate) struct Driver {
+    pub(crate) testbed: Testbed,
     /// Whether there are spare machines, so that nodes may come and go.
     changes_members: bool,
     recorder: Arc<Recorder>,
@@ -34,27 +34,25 @@ pub struct Driver {
 
 /// How often a kind of fault was attempted, and how often it took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Tally {
-    /// How often it was tried.
-    pub tried: u64,
+pub(crate) struct Tally {
+    pub(crate) tried: u64,
     /// How often it demonstrably took effect.
-    pub bit: u64,
+    pub(crate) bit: u64,
 }
 
 impl Driver {
-    pub fn new(testbed: Testbed, recorder: Arc<Recorder>) -> Self {
+    pub(crate) fn new(testbed: Testbed, recorder: Arc<Recorder>) -> Self {
         let changes_members = !testbed.spares().is_empty();
         let (active, due, tally) = Default::default();
         Self { testbed, changes_members, recorder, active, due, tally }
     }
 
-    /// Returns what was done, by kind.
-    pub fn tally(&self) -> &BTreeMap<&'static str, Tally> {
+    pub(crate) fn tally(&self) -> &BTreeMap<&'static str, Tally> {
         &self.tally
     }
 
     /// Does what the schedule says, from now on. In the end all that it says is healed.
-    pub async fn follow(&mut self, schedule: &Schedule) -> Result<(), EnvError> {
+    pub(crate) async fn follow(&mut self, schedule: &Schedule) -> Result<(), EnvError> {
         let mut moments = Vec::new();
         for (i, step) in schedule.steps.iter().enumerate() {
             moments.push((step.at_ms, true, i));
@@ -78,7 +76,7 @@ impl Driver {
     }
 
     /// Waits until a moment. Meanwhile it flips clocks that strobe, and sees to nodes that come and go.
-    pub async fn wait_until(&mut self, moment: Instant) -> Result<(), EnvError> {
+    pub(crate) async fn wait_until(&mut self, moment: Instant) -> Result<(), EnvError> {
         loop {
             let mut strobes = false;
             for (_, active) in self.active.values_mut() {
@@ -99,7 +97,7 @@ impl Driver {
     }
 
     /// Heals all faults and starts stopped nodes. Membership operations continue.
-    pub async fn heal(&mut self) -> Result<(), EnvError> {
+    pub(crate) async fn heal(&mut self) -> Result<(), EnvError> {
         self.due.clear();
         let open: Vec<_> = self.active.keys().copied().filter(|i| !self.changes(*i)).collect();
         for i in open {
@@ -115,7 +113,7 @@ impl Driver {
 
     /// Waits until all operations are done and no replica moves. On timeout, returns what is still
     /// running.
-    pub async fn settle(&mut self) -> Result<Option<String>, EnvError> {
+    pub(crate) async fn settle(&mut self) -> Result<Option<String>, EnvError> {
         let deadline = Instant::now() + REST_MAX;
         let (mut seen, mut since) = (None, Instant::now());
         while self.changes_members {

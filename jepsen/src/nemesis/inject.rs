@@ -23,7 +23,6 @@ use crate::nemesis::testbed::{POLL_INTERVAL, Testbed};
 use crate::nemesis::{Fault, Nemesis, Schedule, Shape};
 use crate::observer::Observer;
 
-/// How long to wait for strace to attach.
 const ATTACH_MAX: Duration = Duration::from_secs(2);
 /// How long nodes may refuse to take a snapshot before that fault is given up.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,15 +32,11 @@ const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) enum Active {
     Nothing,
-    /// These nodes are down.
     Down(Vec<u32>),
-    /// These nodes are paused.
     Paused(Vec<u32>),
     /// These links are cut; the count is the bytes held before.
     Cut(Vec<Link>, Option<u64>),
-    /// The disk of this node is full.
     Full(u32),
-    /// The disk of this node is frozen.
     Frozen(u32),
     /// A tracer makes this node's syncs fail.
     Failing(u32, Child),
@@ -51,9 +46,7 @@ pub(super) enum Active {
     Refusing(Staged),
     /// The disk of this node is damaged, and it is down.
     Corrupted(u32),
-    /// Wall clocks are wrong.
     Skewed(Skew),
-    /// A membership change is running.
     Changing(Change),
 }
 
@@ -104,7 +97,6 @@ impl Testbed {
         }
     }
 
-    /// Undoes it.
     pub(super) async fn undo(&mut self, active: Active) -> Result<Value, EnvError> {
         match active {
             Active::Nothing => Ok(Value::Null),
@@ -289,7 +281,7 @@ fn activate<T>(active: fn(T) -> Active, done: Option<(T, Value)>) -> (Active, Va
 }
 
 /// Has every shard led by the voter that follows its leader.
-pub async fn transfer(observer: &Observer, client: &Client) -> Value {
+pub(crate) async fn transfer(observer: &Observer, client: &Client) -> Value {
     let mut moved = Vec::new();
     for (shard, voters) in observer.voters().await {
         let Some(leader) = observer.leader(shard).await.map(|it| it.node) else { continue };
@@ -304,7 +296,7 @@ pub async fn transfer(observer: &Observer, client: &Client) -> Value {
 }
 
 /// Runs a schedule of leadership transfers only. Returns the attempts and the successes.
-pub async fn follow(
+pub(crate) async fn follow(
     schedule: &Schedule,
     observer: &Observer,
     client: &Client,

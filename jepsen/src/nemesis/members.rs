@@ -30,11 +30,9 @@ use crate::nemesis::MemberChange;
 use crate::nemesis::testbed::Testbed;
 use crate::workload::Machine;
 
-/// The least nodes that a cluster has.
 const NODES_MIN: usize = 3;
 /// How long to repeat a request that is refused: longer than most other faults last.
 const ASK_MAX: Duration = Duration::from_secs(15);
-/// Interval between requests.
 pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for the answer to one.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -52,7 +50,6 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Returns whether the cluster is done with it.
     pub(super) fn is_over(&mut self) -> bool {
         if let Some(joined) = self.asking.try_join_next() {
             self.came = Some(joined.expect("nobody cancels it"));
@@ -132,7 +129,6 @@ struct Operator {
 }
 
 impl Operator {
-    /// Returns the result of it.
     async fn execute(mut self) -> Value {
         let came = self.start_and_wait(ASK_MAX).await;
         if let Wish::Drain { node } = self.wish

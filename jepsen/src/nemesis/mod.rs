@@ -39,17 +39,17 @@ use crate::env::disk::Part;
 
 mod clocks;
 mod directories;
-pub mod driver;
-pub mod inject;
+pub(crate) mod driver;
+pub(crate) mod inject;
 mod members;
-pub mod testbed;
+pub(crate) mod testbed;
 
 /// A kind of fault.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize, Deserialize,
 )]
 #[serde(rename_all = "kebab-case")]
-pub enum Nemesis {
+pub(crate) enum Nemesis {
     /// Nodes are killed: one, the leader, a majority, all.
     Kill,
     /// Nodes stop in their tracks and go on.
@@ -89,16 +89,14 @@ pub enum Nemesis {
 }
 
 /// Spare machines for membership changes.
-pub const SPARES: u32 = 2;
+pub(crate) const SPARES: u32 = 2;
 
-/// The properties of a kind of fault.
 struct Traits {
     name: &'static str,
     /// For how many milliseconds one lasts. A membership change does until the cluster is done with it.
     lasts_ms: Range<u64>,
     /// Whether leaders are expected to change by it.
     moves_leaders: bool,
-    /// Whether it needs a disk of the node's own.
     needs_disk: bool,
 }
 
@@ -132,28 +130,26 @@ impl Nemesis {
         }
     }
 
-    /// Returns what it is called.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.traits().name
     }
 
     /// Returns whether leaders are expected to change by it.
-    pub fn moves_leaders(self) -> bool {
+    pub(crate) fn moves_leaders(self) -> bool {
         self.traits().moves_leaders
     }
 
-    /// Returns whether it needs a disk of the node's own.
-    pub fn needs_disk(self) -> bool {
+    pub(crate) fn needs_disk(self) -> bool {
         self.traits().needs_disk
     }
 
     /// Returns whether it needs a wall clock of the node's own.
-    pub fn needs_clock(self) -> bool {
+    pub(crate) fn needs_clock(self) -> bool {
         matches!(self, Self::ClockJump | Self::ClockStrobe)
     }
 
     /// Returns whether a node must exit on the fault of this name.
-    pub fn must_end(name: &str) -> bool {
+    pub(crate) fn must_end(name: &str) -> bool {
         [Self::SyncError, Self::OldDirectory, Self::DamagedLog].iter().any(|it| it.name() == name)
     }
 
@@ -167,12 +163,12 @@ impl Nemesis {
 
     /// Returns whether it needs fixed membership: it uses a machine's data from bootstrap, or may
     /// leave a node that refuses to start.
-    pub fn needs_same_nodes(self) -> bool {
+    pub(crate) fn needs_same_nodes(self) -> bool {
         self.damages() || self == Self::OldDirectory
     }
 
     /// Returns whether it damages what a node has stored.
-    pub fn damages(self) -> bool {
+    pub(crate) fn damages(self) -> bool {
         matches!(self, Self::BitFlip | Self::Truncate)
     }
 }
@@ -208,52 +204,46 @@ const OVERLAP_PROBABILITY: f64 = 0.25;
 ///
 /// All faults of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     /// What it was drawn from.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// The faults, by when they begin.
-    pub steps: Vec<Step>,
+    pub(crate) steps: Vec<Step>,
 }
 
-/// One fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub(crate) struct Step {
     /// When it begins, in milliseconds from the beginning of the main phase.
-    pub at_ms: u64,
+    pub(crate) at_ms: u64,
     /// How long it lasts. A membership change ends when the cluster is done with it.
-    pub lasts_ms: u64,
-    /// What is done.
+    pub(crate) lasts_ms: u64,
     #[serde(flatten)]
-    pub fault: Fault,
+    pub(crate) fault: Fault,
 }
 
-/// A fault and its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fault {
-    /// What.
-    pub name: Nemesis,
-    /// To whom.
+pub(crate) struct Fault {
+    pub(crate) name: Nemesis,
     #[serde(rename = "whom")]
-    pub target: Target,
+    pub(crate) target: Target,
     /// For a partition: its topology.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shape: Option<Shape>,
+    pub(crate) shape: Option<Shape>,
     /// For corruption: the part that is damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub part: Option<Part>,
+    pub(crate) part: Option<Part>,
     /// Of a membership change: which.
     #[serde(rename = "turn", default, skip_serializing_if = "Option::is_none")]
-    pub change: Option<MemberChange>,
+    pub(crate) change: Option<MemberChange>,
     /// Of a wrong clock: how far it is ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub offset_ms: Option<i64>,
+    pub(crate) offset_ms: Option<i64>,
 }
 
 /// The nodes that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Target {
-    /// This node.
+pub(crate) enum Target {
     Node(u32),
     /// Whichever node leads this shard.
     Leader(u32),
@@ -263,7 +253,6 @@ pub enum Target {
     Follower(u32),
     /// A majority, counted from this node on.
     Majority(u32),
-    /// All nodes.
     All,
 }
 
@@ -271,8 +260,7 @@ pub enum Target {
 /// possible one is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum MemberChange {
-    /// A new node joins.
+pub(crate) enum MemberChange {
     Grow,
     /// The node that is hit leaves.
     Shrink,
@@ -287,7 +275,7 @@ pub enum MemberChange {
 /// The topology of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Shape {
+pub(crate) enum Shape {
     /// The nodes that are hit are cut off from the others.
     Apart,
     /// One-way: the targets' outgoing traffic is dropped.
@@ -303,7 +291,13 @@ pub enum Shape {
 impl Schedule {
     /// Draws faults of these kinds, in turn, for this long. At most two last at a time, of two
     /// kinds, beside a membership change.
-    pub fn draw(kinds: &[Nemesis], nodes: u32, shards: u32, main_ms: u64, seed: u64) -> Self {
+    pub(crate) fn draw(
+        kinds: &[Nemesis],
+        nodes: u32,
+        shards: u32,
+        main_ms: u64,
+        seed: u64,
+    ) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let (changes, kinds): (Vec<_>, Vec<_>) =
             kinds.iter().partition(|kind| **kind == Nemesis::Membership);
@@ -359,7 +353,7 @@ impl Schedule {
 impl Schedule {
     /// Returns what is wrong with a schedule that somebody wrote, for a cluster of this many nodes
     /// and shards.
-    pub fn mistake(&self, nodes: u32, shards: u32) -> Option<String> {
+    pub(crate) fn mistake(&self, nodes: u32, shards: u32) -> Option<String> {
         self.steps.iter().enumerate().find_map(|(number, step)| {
             let (what, least, most) = match step.fault.target {
                 Target::Node(node) | Target::Majority(node) => ("node", node, nodes),
@@ -389,8 +383,7 @@ impl Schedule {
         })
     }
 
-    /// Returns the kinds of faults that it has.
-    pub fn kinds(&self) -> Vec<Nemesis> {
+    pub(crate) fn kinds(&self) -> Vec<Nemesis> {
         let kinds: BTreeSet<_> = self.steps.iter().map(|step| step.fault.name).collect();
         kinds.into_iter().collect()
     }

@@ -17,8 +17,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub struct Testbed {
-    pub env: Env,
+pub(crate) struct Testbed {
+    pub(crate) env: Env,
     pub(super) observer: Observer,
     pub(super) shards: u32,
     /// The machines of the environment, in its order, and whose nodes are on them.
@@ -31,7 +31,7 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    pub fn new(env: Env, machines: Vec<Machine>, observer: Observer, shards: u32) -> Self {
+    pub(crate) fn new(env: Env, machines: Vec<Machine>, observer: Observer, shards: u32) -> Self {
         let slow_sync_tracers = Vec::new();
         Self { env, observer, shards, machines, corrupted: None, attempts: 0, slow_sync_tracers }
     }
@@ -85,7 +85,6 @@ impl Testbed {
         }
     }
 
-    /// Returns whether any node of the cluster is up.
     pub(super) fn is_any_up(&self) -> bool {
         self.members().into_iter().any(|id| self.env.nodes[id as usize - 1].server.is_running())
     }

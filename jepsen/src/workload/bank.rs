@@ -21,7 +21,6 @@ use crate::workload::reply::{FOREIGN, Reply};
 use crate::workload::session::Session;
 use crate::workload::{FINAL_ATTEMPTS, Shared};
 
-/// Accounts of a bank.
 const ACCOUNTS: u32 = 5;
 /// What is in each when a bank is opened.
 const BALANCE: i64 = 100;
@@ -43,7 +42,6 @@ struct Change {
     to: Account,
 }
 
-/// Runs until stopped.
 pub(super) async fn run(mut session: Session) {
     // What this client saw last of a bank.
     let mut held: BTreeMap<String, Vec<Account>> = BTreeMap::new();

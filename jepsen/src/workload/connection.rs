@@ -25,7 +25,6 @@ use crate::history::{Answer, Kind, Mode, Value};
 use crate::workload::redis;
 use crate::workload::reply::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
 
-/// A connection to one node.
 #[derive(Debug)]
 pub(super) enum Connection {
     Http(Client),
@@ -49,7 +48,6 @@ impl Connection {
         }
     }
 
-    /// Reads a key.
     pub(super) async fn get(&mut self, key: &str, mode: Mode) -> Result<Reply, Failure> {
         let client = match self {
             Self::Http(client) => client,
@@ -114,7 +112,6 @@ impl Connection {
         Ok(Reply { answer, leader: leader(&stored.facts), saw })
     }
 
-    /// Removes a key.
     pub(super) async fn delete(&mut self, key: &str) -> Result<Reply, Failure> {
         let client = match self {
             Self::Http(client) => client,

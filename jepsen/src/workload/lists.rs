@@ -21,7 +21,6 @@ const APPEND: &[(Act, u32)] = &[(Act::Append, 60), (Act::Range, 40)];
 /// A few more pops than pushes: queues are often empty, so pops do block.
 const QUEUE: &[(Act, u32)] = &[(Act::Enqueue, 48), (Act::BlockingPop, 42), (Act::Pop, 10)];
 
-/// Runs until stopped.
 pub(super) async fn run(mut session: Session, workload: Workload) {
     while !session.shared.stopped() {
         let key = session.choose_key();

@@ -60,7 +60,7 @@ const FINAL_READERS: usize = 8;
 
 /// What clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Workload {
+pub(crate) enum Workload {
     /// Reads, writes, swaps and deletes of a few keys.
     Register,
     /// Contended compare-and-swap on a few keys, by version.
@@ -83,7 +83,7 @@ pub enum Workload {
 
 /// What clients speak.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     /// HTTP.
     #[default]
     Http,
@@ -92,8 +92,7 @@ pub enum Protocol {
 }
 
 impl Workload {
-    /// Returns what it is called.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Register => "register",
             Self::Cas => "cas",
@@ -108,12 +107,12 @@ impl Workload {
     }
 
     /// Returns what its clients speak by default.
-    pub fn protocol(self) -> Protocol {
+    pub(crate) fn protocol(self) -> Protocol {
         if matches!(self, Self::Append | Self::Queue) { Protocol::Redis } else { Protocol::Http }
     }
 
     /// Returns why the workload does not support this protocol, if so.
-    pub fn unsupported(self, protocol: Protocol) -> Option<&'static str> {
+    pub(crate) fn unsupported(self, protocol: Protocol) -> Option<&'static str> {
         if protocol == Protocol::Http && self.protocol() == Protocol::Redis {
             return Some("its clients speak only the Redis protocol");
         }
@@ -124,8 +123,7 @@ impl Workload {
         )
     }
 
-    /// Whether keys may be evicted.
-    pub fn evicts(self) -> bool {
+    pub(crate) fn evicts(self) -> bool {
         self == Self::Cache
     }
 
@@ -135,7 +133,7 @@ impl Workload {
     }
 
     /// Returns the modes that its clients read in.
-    pub fn modes(self, protocol: Protocol) -> &'static [Mode] {
+    pub(crate) fn modes(self, protocol: Protocol) -> &'static [Mode] {
         let in_all = matches!(self, Self::Register | Self::Cas | Self::Ttl | Self::Cache);
         if in_all && protocol == Protocol::Http {
             &[Mode::Linearizable, Mode::Lease, Mode::Stale]
@@ -145,7 +143,7 @@ impl Workload {
     }
 
     /// Returns the keys of a run with this many shards.
-    pub fn keys(self, shards: u32, protocol: Protocol) -> Keys {
+    pub(crate) fn keys(self, shards: u32, protocol: Protocol) -> Keys {
         let (count, operations) = match self {
             // Many clients for one key.
             Self::Cas => (shards, 1000),
@@ -164,7 +162,7 @@ impl Workload {
     }
 
     /// Starts this many clients.
-    pub fn start(self, shared: &Arc<Shared>, concurrency: usize) -> JoinSet<()> {
+    pub(crate) fn start(self, shared: &Arc<Shared>, concurrency: usize) -> JoinSet<()> {
         let mut clients = JoinSet::new();
         for number in 0..concurrency {
             let session = Session::new(shared, number);
@@ -181,13 +179,13 @@ impl Workload {
     }
 
     /// Has all clients end once they have their answers.
-    pub async fn finish(shared: &Shared, clients: JoinSet<()>) {
+    pub(crate) async fn finish(shared: &Shared, clients: JoinSet<()>) {
         shared.stop.store(true, Ordering::Relaxed);
         clients.join_all().await;
     }
 
     /// Reads every key through every node.
-    pub async fn read_all(self, shared: &Arc<Shared>) {
+    pub(crate) async fn read_all(self, shared: &Arc<Shared>) {
         match self {
             Self::Register | Self::Cas | Self::Counter | Self::Ttl | Self::Cache => {
                 registers::read_all(self, shared).await;
@@ -201,7 +199,7 @@ impl Workload {
     /// Deletes the run's keys, best effort, to leave an existing cluster as it was.
     ///
     /// That is no part of the history.
-    pub async fn clean(self, shared: &Shared, client: &Client) {
+    pub(crate) async fn clean(self, shared: &Shared, client: &Client) {
         let elements = shared.values.load(Ordering::Relaxed);
         let keys = if self == Self::Set { elements } else { shared.keys.used() };
         for key in (0..keys).map(|number| shared.key(number)) {
@@ -214,31 +212,23 @@ impl Workload {
     }
 }
 
-/// How many operations ended how.
 #[derive(Debug, Default)]
-pub struct Counts {
-    /// Done.
-    pub ok: AtomicU64,
-    /// Certainly not done.
-    pub fail: AtomicU64,
-    /// Indeterminate.
-    pub info: AtomicU64,
+pub(crate) struct Counts {
+    pub(crate) ok: AtomicU64,
+    pub(crate) fail: AtomicU64,
+    pub(crate) info: AtomicU64,
 }
 
 /// What all clients of a run share.
 #[derive(Debug)]
-pub struct Shared {
-    /// Where everything is noted.
-    pub recorder: Arc<Recorder>,
+pub(crate) struct Shared {
+    pub(crate) recorder: Arc<Recorder>,
     /// The machines that they use, not all of which need be members.
-    pub machines: Vec<Machine>,
-    /// How it is going.
-    pub counts: Counts,
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) counts: Counts,
     seed: u64,
-    /// What all keys of the run begin with.
     prefix: String,
     protocol: Protocol,
-    /// The token, if the nodes require one.
     token: Option<Token>,
     stop: AtomicBool,
     processes: AtomicU64,
@@ -250,7 +240,7 @@ pub struct Shared {
 
 impl Shared {
     /// Returns what the clients of a run share, which speak HTTP. It writes to keys that begin with `prefix`.
-    pub fn new(
+    pub(crate) fn new(
         recorder: Arc<Recorder>,
         machines: Vec<Machine>,
         prefix: String,
@@ -273,15 +263,13 @@ impl Shared {
         }
     }
 
-    /// Sets the protocol and token.
     #[must_use]
-    pub fn speaking(self, protocol: Protocol, token: Option<Token>) -> Self {
+    pub(crate) fn speaking(self, protocol: Protocol, token: Option<Token>) -> Self {
         Self { protocol, token, ..self }
     }
 
-    /// Sets the workload.
     #[must_use]
-    pub fn working(self, workload: Workload) -> Self {
+    pub(crate) fn working(self, workload: Workload) -> Self {
         Self { value_bytes: workload.value_bytes(), ..self }
     }
 
@@ -309,7 +297,7 @@ impl Shared {
 }
 
 /// Returns a client of these nodes that shows the token, if there is one.
-pub fn client(
+pub(crate) fn client(
     endpoints: &[String],
     timeout: Option<Duration>,
     token: Option<&Token>,
@@ -323,28 +311,27 @@ pub fn client(
 /// A machine keeps its number and addresses for the whole run, but its node id may change: a
 /// removed node is succeeded by a new one on an empty directory. So ids are learned from the nodes.
 #[derive(Clone, Debug)]
-pub struct Machine {
+pub(crate) struct Machine {
     /// Where it serves clients over HTTP.
-    pub endpoint: String,
+    pub(crate) endpoint: String,
     /// Where it serves those that speak the Redis protocol, if it does.
-    pub redis: Option<RedisPorts>,
+    pub(crate) redis: Option<RedisPorts>,
     /// The id of its node; 0, which is no id: it belongs to no cluster.
     node: Arc<AtomicU32>,
 }
 
 impl Machine {
     /// Returns a machine whose node has this id; `None`: it belongs to no cluster.
-    pub fn new(node: Option<u32>, endpoint: String) -> Self {
+    pub(crate) fn new(node: Option<u32>, endpoint: String) -> Self {
         Self { endpoint, redis: None, node: Arc::new(AtomicU32::new(node.unwrap_or(0))) }
     }
 
     /// Returns the id of its node, by the node's last word; `None`: it belongs to no cluster.
-    pub fn node(&self) -> Option<u32> {
+    pub(crate) fn node(&self) -> Option<u32> {
         Some(self.node.load(Ordering::Relaxed)).filter(|node| *node != 0)
     }
 
-    /// Records what its node says.
-    pub fn set_node(&self, node: Option<u32>) {
+    pub(crate) fn set_node(&self, node: Option<u32>) {
         self.node.store(node.unwrap_or(0), Ordering::Relaxed);
     }
 }
@@ -355,7 +342,7 @@ impl Machine {
 /// to successive shards, assuming the slot layout of a new cluster; another layout only skews the
 /// spread.
 #[derive(Debug)]
-pub struct Keys {
+pub(crate) struct Keys {
     /// Those in use, and how often each was.
     active: Mutex<Vec<(u64, u64)>>,
     next: AtomicU64,

@@ -27,7 +27,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::history::{Answer, Kind, Mode, Value};
 use crate::workload::reply::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
 
-/// Error prefixes that mean nothing was applied.
 const NOT_APPLIED: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
 /// How long a pop blocks, in seconds: well within the shortest timeout of a client.
 const BLOCK_SECONDS: &str = "0.05";
@@ -48,7 +47,6 @@ impl Connection {
         Self { address, timeout, stream: None, transactions: 0 }
     }
 
-    /// Reads a key.
     pub(super) async fn get(&mut self, key: &str) -> Result<Reply, Failure> {
         let [value] = self.ask([&["GET", key]]).await?;
         let saw = seen_value(value)?;
@@ -66,7 +64,6 @@ impl Connection {
         saw.collect()
     }
 
-    /// Stores a value.
     pub(super) async fn set(
         &mut self,
         key: &str,
@@ -90,7 +87,6 @@ impl Connection {
         Ok(Reply { saw, ..self.reply(Value::Null) })
     }
 
-    /// Removes a key.
     pub(super) async fn delete(&mut self, key: &str) -> Result<Reply, Failure> {
         let [count] = self.ask([&["DEL", key]]).await?;
         let OwnedFrame::Integer(0 | 1) = count else { return Err(classify(count)) };
@@ -117,7 +113,6 @@ impl Connection {
         Ok(self.reply(Value::One(u64::try_from(len).unwrap_or(FOREIGN))))
     }
 
-    /// Reads a whole list.
     pub(super) async fn range(&mut self, key: &str) -> Result<Reply, Failure> {
         let [items] = self.ask([&["LRANGE", key, "0", "-1"]]).await?;
         let OwnedFrame::Array(items) = items else { return Err(classify(items)) };
@@ -126,7 +121,6 @@ impl Connection {
         Ok(self.reply(Value::Many(items.collect::<Result<_, Failure>>()?)))
     }
 
-    /// Pops the first item of a list.
     pub(super) async fn pop(&mut self, key: &str) -> Result<Reply, Failure> {
         let [item] = self.ask([&["LPOP", key]]).await?;
         self.popped(item)
@@ -220,7 +214,6 @@ fn expect_ok(reply: OwnedFrame) -> Result<(), Failure> {
     if is_ok { Ok(()) } else { Err(classify(reply)) }
 }
 
-/// Classifies an error or an unexpected reply.
 fn classify(reply: OwnedFrame) -> Failure {
     let OwnedFrame::Error(text) = reply else {
         return Failure::new(Kind::Info, format!("strange: {reply:?}"));

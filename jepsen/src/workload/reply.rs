@@ -10,7 +10,6 @@ pub(super) const FOREIGN: u64 = u64::MAX;
 /// What a client saw of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SeenValue {
-    /// The value.
     pub(super) value: u64,
     /// Its version; empty where none is told.
     pub(super) etag: String,
@@ -21,9 +20,7 @@ pub(super) struct SeenValue {
 /// A write's precondition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
-    /// Nothing.
     Anything,
-    /// That there is no such key.
     Absent,
     /// That the key is as it was seen.
     Seen(SeenValue),
@@ -32,7 +29,6 @@ pub(super) enum Expected {
 /// Who leads a key's shard, as an answer says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leader {
-    /// The node with this id.
     Node(u32),
     /// The node that serves clients of Redis Cluster here.
     At(SocketAddr),

@@ -22,7 +22,6 @@ const NON_MEMBER_ONE_OF: u32 = 50;
 /// Keys whose leader a client remembers.
 const LEADERS_MAX: usize = 1000;
 
-/// One client.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) shared: Arc<Shared>,
@@ -92,7 +91,6 @@ impl Session {
         !matches!(self.route, Route::Leader(_)) && self.shared.protocol == Protocol::Http
     }
 
-    /// Chooses a key to use once.
     pub(super) fn choose_key(&mut self) -> String {
         let number = self.shared.keys.choose(self.random.random());
         self.shared.key(number)
@@ -165,21 +163,18 @@ impl Session {
         self.end(begun, key, stored, true).await
     }
 
-    /// Removes a key.
     pub(super) async fn delete(&mut self, key: &str) {
         let (machine, begun) = self.begin(self.call(Function::Delete, key, Answer::default()));
         let deleted = self.connections[machine].delete(key).await;
         drop(self.end(begun, key, deleted, true).await);
     }
 
-    /// Adds one to a counter.
     pub(super) async fn increment(&mut self, key: &str) {
         let (machine, begun) = self.begin(self.call(Function::Increment, key, Answer::default()));
         let counted = self.connections[machine].increment(key).await;
         drop(self.end(begun, key, counted, true).await);
     }
 
-    /// Reads a counter.
     pub(super) async fn count(&mut self, key: &str) -> Result<Option<SeenValue>, Kind> {
         let mode = Mode::Linearizable;
         let asked = Answer { mode: Some(mode), ..Answer::default() };
@@ -194,7 +189,6 @@ impl Session {
         Call { process: self.process, function, key, asked }
     }
 
-    /// Returns the connection to a machine.
     pub(super) fn connection(&mut self, machine: usize) -> &mut Connection {
         &mut self.connections[machine]
     }

@@ -29,7 +29,6 @@ const ELEMENTS_AT_ONCE: usize = 50;
 /// Maximum pages of one list: more than any run has elements for.
 const PAGES_MAX: usize = 100_000;
 
-/// Runs until stopped.
 pub(super) async fn run(mut session: Session) {
     let mut one_of = LIST_ONE_OF;
     while !session.shared.stopped() {
