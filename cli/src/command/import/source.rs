@@ -17,10 +17,11 @@ use std::ops::Range;
 use flate2::read::MultiGzDecoder;
 use serde::de::IgnoredAny;
 use serde_json::Value;
+use steadfast_rdb::{SIGNATURE_BYTES, is_rdb};
 
 use super::objects::Objects;
+use super::redis::rdb::RdbSource;
 use super::redis::server::{Place, Server};
-use super::redis::{Dump, rdb};
 use super::table::Table;
 use crate::api::bulk::{FORMAT, Line, Manifest};
 use crate::api::key::from_key64;
@@ -60,7 +61,7 @@ enum Form {
     Export(Text),
     Objects(Objects<Text>),
     Table(Table<Text>),
-    Dump(Box<Dump>),
+    Dump(Box<RdbSource>),
     Server(Box<Server>),
 }
 
@@ -105,9 +106,9 @@ impl Source {
     pub(super) fn new(bytes: impl Read + 'static, name: &str) -> Result<Self, CommandError> {
         let unreadable = |error| ParseError::unreadable(1, &error).of(name);
         let (head, bytes) =
-            unpacked(bytes).and_then(|it| peeked(it, rdb::HEAD_BYTES)).map_err(unreadable)?;
-        if rdb::is_rdb(&head) {
-            let dump = Dump::new(bytes).map_err(unreadable)?;
+            unpacked(bytes).and_then(|it| peeked(it, SIGNATURE_BYTES)).map_err(unreadable)?;
+        if is_rdb(&head) {
+            let dump = RdbSource::new(bytes).map_err(unreadable)?;
             return Ok(Self::of(name, Form::Dump(Box::new(dump)), 0));
         }
         let mut text = text::decoded(bytes).map_err(unreadable)?;

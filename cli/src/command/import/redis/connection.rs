@@ -1,4 +1,6 @@
 //! A minimal Redis client: address parsing, commands and replies.
+//!
+//! Arrays are read element by element and long strings are cut, which parsers of whole frames cannot do.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -10,10 +12,13 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
+use steadfast_rdb::BoundedString;
 
-use super::{TEXT_BYTES_MAX, Text};
+use crate::api::VALUE_BYTES_MAX;
 use crate::command::CommandError;
 
+/// How much of a string is read: all of it, if a cluster takes it.
+pub(super) const TEXT_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
 /// The port of a server that names none.
 const PORT: u16 = 6379;
 /// How long each of a server's addresses may take to accept.
@@ -109,7 +114,7 @@ pub(super) struct Connection {
 /// An answer, or a part of one.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    Text(Text),
+    Text(BoundedString),
     Integer(i64),
     /// An array of this many replies follows.
     List(u64),
@@ -170,7 +175,7 @@ impl Connection {
         let text = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or_else(strange)?);
         let (kind, rest) = text.split_at_checked(1).ok_or_else(strange)?;
         Ok(match kind {
-            "+" => Answer::Text(Text::whole(rest.into())),
+            "+" => Answer::Text(Vec::from(rest).into()),
             "-" => Answer::Refused(rest.to_owned()),
             ":" => Answer::Integer(rest.parse().map_err(|_no_number| strange())?),
             "$" | "*" if rest == "-1" => Answer::Nothing,
@@ -183,7 +188,7 @@ impl Connection {
     }
 
     /// Reads a string of this length, keeping only the first `bytes_max` bytes.
-    fn text(&mut self, len: u64, bytes_max: u64) -> io::Result<Text> {
+    fn text(&mut self, len: u64, bytes_max: u64) -> io::Result<BoundedString> {
         let mut head = Vec::new();
         self.socket.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(late)?;
         let rest = (len - head.len() as u64).saturating_add(2);
@@ -191,7 +196,7 @@ impl Connection {
         if passed.map_err(late)? < rest {
             return Err(io::Error::other("it closed the connection"));
         }
-        Ok(Text { head, len })
+        Ok(BoundedString { head, len })
     }
 }
 

@@ -8,10 +8,12 @@ use std::io;
 
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
+use steadfast_rdb::BoundedString;
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large};
-use super::connection::{Address, Answer, Connection, push};
-use super::{Content, Entry, Expiry, TEXT_BYTES_MAX, Text, rdb};
+use super::connection::{Address, Answer, Connection, TEXT_BYTES_MAX, push};
+use super::key::{RedisExpiry, RedisKey, RedisValue};
+use super::rdb::dumped_collection;
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::command::CommandError;
@@ -55,7 +57,7 @@ pub(in crate::command::import) struct Server {
     /// Keys of the page that are not read yet, with the sizes of their values.
     measured: VecDeque<(Vec<u8>, Fetch, u64)>,
     /// Keys of the page that are read.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<RedisKey>,
     left: SkippedKeys,
     /// Pages not fully imported yet: the last line before each, and its position.
     pages: VecDeque<(u64, Place)>,
@@ -153,7 +155,7 @@ impl Server {
         loop {
             if let Some(entry) = self.entries.pop_front() {
                 self.bar.inc(1);
-                if let Some(lines) = entry.taken(&mut self.left) {
+                if let Some(lines) = entry.into_lines(&mut self.left) {
                     return Ok(Some(lines));
                 }
             } else if !self.measured.is_empty() {
@@ -193,7 +195,7 @@ impl Server {
             };
             if (KEY_BYTES_MAX as u64) < key.len {
                 // Its name alone rules it out.
-                self.entries.push_back(entry(key, Content::Other(String::new()), Expiry::ForEver));
+                self.entries.push_back(unread(key, RedisValue::Unfit(String::new())));
                 continue;
             }
             push(&mut questions, &[b"TYPE", &key.head]);
@@ -209,7 +211,7 @@ impl Server {
                 match &kind.head[..] {
                     b"none" => continue,
                     b"string" if TEXT_BYTES_MAX < len => {
-                        Content::String(Text { head: Vec::new(), len })
+                        RedisValue::String(BoundedString { head: Vec::new(), len })
                     }
                     b"string" => {
                         self.measured.push_back((key.head, Fetch::Range, len));
@@ -220,16 +222,16 @@ impl Server {
                             self.measured.push_back((key.head, Fetch::Dump, memory));
                             continue;
                         }
-                        Content::Unfit(too_large())
+                        RedisValue::Unfit(too_large())
                     }
-                    other => Content::Other(String::from_utf8_lossy(other).into_owned()),
+                    other => RedisValue::unsupported_type(&String::from_utf8_lossy(other)),
                 }
             } else if let Answer::Refused(said) = kind {
                 refused(&said)
             } else {
                 return Err(unexpected("TYPE"));
             };
-            self.entries.push_back(entry(key, held, Expiry::ForEver));
+            self.entries.push_back(unread(key, held));
         }
         Ok(())
     }
@@ -260,15 +262,15 @@ impl Server {
         }
         self.connection.send(&questions)?;
         for (key, fetch) in keys {
-            if let Some((held, expiry)) = self.value(fetch)? {
-                self.entries.push_back(entry(Text::whole(key), held, expiry));
+            if let Some((value, expiry)) = self.value(fetch)? {
+                self.entries.push_back(RedisKey { name: key.into(), value, expiry });
             }
         }
         Ok(())
     }
 
     /// Takes the answers about one value. There is none if it is gone meanwhile.
-    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(Content, Expiry)>> {
+    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
         let mut why = None;
         for _ in 0..3 {
             if let Answer::Refused(said) = self.connection.answer()? {
@@ -277,7 +279,7 @@ impl Server {
         }
         let answer = self.connection.answer()?;
         if let Answer::Refused(said) = answer {
-            return Ok(Some((refused(&why.unwrap_or(said)), Expiry::ForEver)));
+            return Ok(Some((refused(&why.unwrap_or(said)), RedisExpiry::Never)));
         }
         let bytes_max = if fetch == Fetch::Dump { COLLECTION_BYTES_MAX } else { TEXT_BYTES_MAX };
         let (Answer::List(2), value, Answer::Integer(ms)) =
@@ -286,18 +288,18 @@ impl Server {
             return Err(unexpected("EXEC"));
         };
         let held = match value {
-            Answer::Text(value) if fetch == Fetch::Range => Content::String(value),
-            Answer::Text(payload) if payload.is_whole() => rdb::dumped(&payload.head)?,
-            Answer::Text(_) => Content::Unfit(too_large()),
+            Answer::Text(value) if fetch == Fetch::Range => RedisValue::String(value),
+            Answer::Text(payload) if payload.is_whole() => dumped_collection(&payload.head)?,
+            Answer::Text(_) => RedisValue::Unfit(too_large()),
             Answer::Refused(said) => refused(&said),
             Answer::Nothing => return Ok(None),
             Answer::Integer(_) | Answer::List(_) => return Err(unexpected("EXEC")),
         };
         let expiry = match u64::try_from(ms) {
             Err(_negative) if ms == -2 => return Ok(None),
-            Err(_negative) => Expiry::ForEver,
-            Ok(ms) if self.life == b"PTTL" => Expiry::For(ms.clamp(1, TTL_MS_MAX)),
-            Ok(ms) => Expiry::Until(ms),
+            Err(_negative) => RedisExpiry::Never,
+            Ok(ms) if self.life == b"PTTL" => RedisExpiry::TtlMs(ms.clamp(1, TTL_MS_MAX)),
+            Ok(ms) => RedisExpiry::UnixMs(ms),
         };
         Ok(Some((held, expiry)))
     }
@@ -334,13 +336,15 @@ fn keys_of_database(line: &str) -> Option<(u64, u64)> {
     Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
 }
 
-fn entry(key: Text, held: Content, expiry: Expiry) -> Entry {
-    Entry { database: 0, key, held, expiry }
+/// Returns a key that will be left out, so that its expiry does not matter.
+fn unread(name: BoundedString, value: RedisValue) -> RedisKey {
+    RedisKey { name, value, expiry: RedisExpiry::Never }
 }
 
 /// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.
-fn refused(said: &str) -> Content {
-    Content::Refused(said.split(' ').next().unwrap_or_default().to_owned())
+fn refused(said: &str) -> RedisValue {
+    let code = said.split(' ').next().unwrap_or_default();
+    RedisValue::Unfit(format!("that the server does not return ({code})"))
 }
 
 fn unexpected(command: &str) -> io::Error {

@@ -5,8 +5,9 @@ use std::thread::{self, JoinHandle};
 use indicatif::ProgressBar;
 
 use super::connection::{Answer, Connection};
+use super::rdb::{RdbSource, dumped_collection};
 use super::server::{Place, Server};
-use super::*;
+use crate::api::bulk::Line;
 use crate::command::import::source::Source;
 
 /// Of Redis 7: see `fixtures/make`.
@@ -22,7 +23,7 @@ struct Read {
 }
 
 fn read(file: &[u8]) -> Read {
-    let mut dump = Dump::new(Box::new(Cursor::new(file.to_vec()))).expect("it has a head");
+    let mut dump = RdbSource::new(Box::new(Cursor::new(file.to_vec()))).expect("it has a head");
     let mut lines: Vec<_> =
         std::iter::from_fn(|| dump.next()).flatten().map(|line| text(&line)).collect();
     lines.sort();
@@ -50,7 +51,7 @@ fn rdb_values_are_read_in_all_encodings() {
     let strings =
         strings.map(|(key, value)| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"));
     for (file, big) in [(SMALL, true), (LARGE, false)] {
-        assert!(rdb::is_rdb(&file[..10]));
+        assert!(steadfast_rdb::is_rdb(&file[..10]));
         let Read { mut lines, left, broken } = read(file);
         assert_eq!(broken, None);
         lines.retain(|line| !line.contains("\"items\""));
@@ -259,7 +260,7 @@ fn collections_of_a_server_are_read_by_dump() {
     drop(server);
     serving.join().unwrap();
     set[5] = b'b';
-    assert!(rdb::dumped(&set).is_err(), "the checksum is wrong");
+    assert!(dumped_collection(&set).is_err(), "the checksum is wrong");
 }
 
 /// A key of a server: its name, its type, its value, and until when it lives.

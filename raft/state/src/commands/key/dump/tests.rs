@@ -1,13 +1,26 @@
 //! What Redis dumps, and what is dumped here.
 
+use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use steadfast_codec::types::{Key, Revision};
+use steadfast_codec::limits;
+use steadfast_codec::types::{Key, Revision, Value};
+use steadfast_rdb::DumpPayload;
+use steadfast_rdb::types::RDB_TYPE_STREAM_LISTPACKS;
 
 use super::*;
+use crate::commands::bloom::Bloom;
+use crate::commands::hash::Hash;
+use crate::commands::list::List;
+use crate::commands::number::float;
+use crate::commands::set::Set;
 use crate::commands::stream::Stream;
 use crate::commands::stream::group::Pending;
 use crate::commands::stream::id::Id;
+use crate::commands::zset::SortedSet;
+use crate::commands::{Failure, limit};
+use crate::keyspace::collection::{Collection, Content};
+use crate::keyspace::stored::Stored;
 
 fn bytes(hex: &str) -> Vec<u8> {
     let digits = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16));
@@ -18,10 +31,37 @@ fn strings(words: &[&str]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
+fn list(items: &[Vec<u8>]) -> Collection {
+    let mut list = List::default();
+    items.iter().for_each(|item| list.push(item));
+    list.into()
+}
+
+fn set(members: &[Vec<u8>]) -> Collection {
+    let mut set = Set::default();
+    assert!(members.iter().all(|member| set.add(member)));
+    set.into()
+}
+
+fn hash(pairs: &[Vec<u8>]) -> Collection {
+    let mut hash = Hash::default();
+    assert!(pairs.chunks(2).all(|pair| hash.add(&pair[0], &pair[1], None)));
+    hash.into()
+}
+
+fn sorted_set(pairs: &[Vec<u8>]) -> Collection {
+    let mut set = SortedSet::default();
+    assert!(pairs.chunks(2).all(|pair| set.set(&pair[0], float(&pair[1]).unwrap()).is_none()));
+    set.into()
+}
+
+fn dumped(stored: &Stored) -> Vec<u8> {
+    serialize(&stored.content())
+}
+
 #[track_caller]
-fn check(dumped: &str, expected: impl Into<Option<Collection>>) {
-    let expected = expected.into().expect("a collection");
-    assert_eq!(restored(&bytes(dumped)), Ok(Content::Collection(expected)), "{dumped}");
+fn check(dumped: &str, expected: Collection) {
+    assert_eq!(deserialize(&bytes(dumped)), Ok(Content::Collection(expected)), "{dumped}");
 }
 
 /// As Redis 7 dumps them.
@@ -35,7 +75,7 @@ fn what_redis_dumps_is_restored() {
         ("00c3094064016161e057000161610a00e8a3b507b06df271", &"a".repeat(100)),
     ] {
         let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
-        assert_eq!(restored(&bytes(dumped)), Ok(Content::Value(value)));
+        assert_eq!(deserialize(&bytes(dumped)), Ok(Content::Value(value)));
     }
     let fields = strings(&["f", "v", "n", "-7", "long", "abc"]);
     let packed =
@@ -63,7 +103,7 @@ fn what_redis_dumps_is_restored() {
 #[test]
 fn streams_of_redis_are_restored() {
     let dumped = "13011000000000000000050000000000000007405b5b00000020000301010102018166028167020001020100010001817602f13930030501020100010101817702dfff02050100010401dffb020101856f7468657206817802060101010501dff902010181660284676f6e65050601ff030a0005070a00040103677270050881ffffffffffffffff020000000000000005000000000000000767ed7496a2010000010000000000000005000000000000000867ed7496a201000001020469646c656fed7496a201000000026d6567ed7496a20100000200000000000000050000000000000007000000000000000500000000000000080a009cd1e340b8b515fd";
-    let Ok(Content::Collection(Collection::Stream(stream))) = restored(&bytes(dumped)) else {
+    let Ok(Content::Collection(Collection::Stream(stream))) = deserialize(&bytes(dumped)) else {
         panic!("it is a stream")
     };
     let shown = stream.entries(stream.all()).map(|entry| {
@@ -91,9 +131,8 @@ fn ziplists_are_restored() {
     let mut payload = bytes(&zipped.replace(' ', ""));
     let len = u8::try_from(payload.len() - 2).expect("short");
     (payload[1], payload[2]) = (len, len);
-    let mut input = &payload[1..];
     let items = strings(&["2", "5", "Hello World", "-7"]);
-    assert_eq!(packed::collection(payload[0], &mut input), Some(list(&items)));
+    assert_eq!(deserialize(&DumpPayload::seal(payload, 9)), Ok(Content::Collection(list(&items))));
 }
 
 /// Returns a stream with these entries, of which a consumer has taken some.
@@ -151,18 +190,15 @@ proptest! {
         let key = Key::try_from(Bytes::from("k")).expect("short");
         let value = Value::try_from(Bytes::from(value)).expect("short");
         let plain = Stored::new(&key, &value, Revision(1), None);
-        prop_assert_eq!(restored(&dumped(&plain)), Ok(Content::Value(value)));
+        prop_assert_eq!(deserialize(&dumped(&plain)), Ok(Content::Value(value)));
         let stored = Stored::collected(&key, it.clone(), Revision(1), None);
-        prop_assert_eq!(restored(&dumped(&stored)), Ok(Content::Collection(it)));
+        prop_assert_eq!(deserialize(&dumped(&stored)), Ok(Content::Collection(it)));
     }
 
     #[test]
     fn any_bytes_are_read_or_refused(kind in 0..22_u8, mut payload in vec(any::<u8>(), 0..300)) {
         payload.insert(0, kind);
-        payload.put_u16_le(VERSION);
-        let crc = CRC64.checksum(&payload);
-        payload.put_u64_le(crc);
-        drop(restored(&payload));
+        drop(deserialize(&DumpPayload::seal(payload, 9)));
     }
 }
 
@@ -176,20 +212,21 @@ fn bloom_filters_are_restored_as_they_were_dumped() {
 
 fn round_trip(collection: Collection) -> Result<Content, Failure> {
     let key = Key::try_from(Bytes::from("k")).unwrap();
-    restored(&dumped(&Stored::collected(&key, collection, Revision(1), None)))
+    deserialize(&dumped(&Stored::collected(&key, collection, Revision(1), None)))
 }
 
 #[test]
 fn items_longer_than_a_value_are_refused() {
     let long = list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
-    assert_eq!(round_trip(long).err(), Some(BAD_FORMAT));
+    assert_eq!(round_trip(long).err(), Some(limit::PAYLOAD));
 }
 
 #[test]
 fn groups_of_redis_6_get_their_count_of_entries_read() {
     // No entries, the last id 5-0, and a group `g` that is there.
-    let Some(Collection::Stream(stream)) =
-        collection(stream::FIRST, &mut &bytes("0000050001016705000000")[..])
+    let body = [vec![RDB_TYPE_STREAM_LISTPACKS], bytes("0000050001016705000000")].concat();
+    let Ok(Content::Collection(Collection::Stream(stream))) =
+        deserialize(&DumpPayload::seal(body, 9))
     else {
         panic!("it is a stream")
     };

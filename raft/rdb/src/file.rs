@@ -1,0 +1,220 @@
+//! RDB files (`dump.rdb`) of Redis and Valkey.
+//!
+//! ```text
+//!   REDIS0011 or VALKEY080 | opcodes and keys | 0xff | CRC-64 of all before it, or 0
+//!   key      type u8 | name | value
+//!   opcode   0xf3 to 0xfe | what holds for the next key, such as its expiry, or for all from here on
+//! ```
+
+use std::io::{self, Read};
+
+use crc::{Digest, Table};
+
+use crate::collection::CollectionEncoding;
+use crate::decoder::{BoundedString, RdbDecoder, StringLimits, corrupt};
+use crate::item::RdbItem;
+use crate::payload::CRC64;
+use crate::types::{RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
+
+const RDB_OPCODE_MIN: u8 = 0xf0;
+const RDB_OPCODE_KEY_META: u8 = 0xf3;
+const RDB_OPCODE_SLOT_INFO: u8 = 0xf4;
+const RDB_OPCODE_FUNCTION2: u8 = 0xf5;
+const RDB_OPCODE_MODULE_AUX: u8 = 0xf7;
+const RDB_OPCODE_IDLE: u8 = 0xf8;
+const RDB_OPCODE_FREQ: u8 = 0xf9;
+const RDB_OPCODE_AUX: u8 = 0xfa;
+const RDB_OPCODE_RESIZEDB: u8 = 0xfb;
+const RDB_OPCODE_EXPIRETIME_MS: u8 = 0xfc;
+const RDB_OPCODE_EXPIRETIME: u8 = 0xfd;
+const RDB_OPCODE_SELECTDB: u8 = 0xfe;
+const RDB_OPCODE_EOF: u8 = 0xff;
+/// The first RDB version whose files end with a checksum.
+const CHECKSUM_VERSION_MIN: u32 = 5;
+
+/// What [`is_rdb`] needs: the magic, the version and the first opcode.
+pub const SIGNATURE_BYTES: u64 = 10;
+
+/// Whether a file that begins with `head` is an RDB file.
+pub fn is_rdb(head: &[u8]) -> bool {
+    let version = head.strip_prefix(b"REDIS").or_else(|| head.strip_prefix(b"VALKEY"));
+    let digits = version.and_then(<[u8]>::first_chunk::<3>);
+    // No text goes on with an opcode.
+    digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))
+        && head.get(9).is_none_or(|opcode| RDB_OPCODE_MIN <= *opcode)
+}
+
+/// A key of an RDB file.
+#[derive(Debug)]
+#[expect(missing_docs, reason = "the names say it")]
+pub struct RdbKey {
+    pub database: u64,
+    pub name: BoundedString,
+    pub expires_at_ms: Option<u64>,
+    pub value: RdbValue,
+}
+
+/// The value of an [`RdbKey`].
+#[derive(Debug)]
+pub enum RdbValue {
+    /// Integers are in decimal.
+    String(BoundedString),
+    /// Its items come next: call [`RdbFile::read_collection`] before asking for another key.
+    Collection(CollectionEncoding),
+    /// It was skipped. This is the name of its type.
+    Module(String),
+    /// A hash of Redis 2.4, which was skipped.
+    Zipmap,
+}
+
+/// An RDB file that is being read.
+#[expect(missing_debug_implementations, reason = "a digest has none")]
+pub struct RdbFile<R> {
+    decoder: RdbDecoder<ChecksumReader<R>>,
+    is_valkey: bool,
+    version: u32,
+    database: u64,
+    is_aof_base: bool,
+}
+
+struct ChecksumReader<R> {
+    input: R,
+    digest: Digest<'static, u64, Table<16>>,
+    offset: u64,
+}
+
+impl<R: Read> Read for ChecksumReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.input.read(buffer)?;
+        self.digest.update(&buffer[..count]);
+        self.offset += count as u64;
+        Ok(count)
+    }
+}
+
+impl<R: Read> RdbFile<R> {
+    /// Reads the header of a file that [`is_rdb`]. Reads are small, so `input` should be buffered.
+    pub fn open(input: R, limits: StringLimits) -> io::Result<Self> {
+        let input = ChecksumReader { input, digest: CRC64.digest(), offset: 0 };
+        let mut decoder = RdbDecoder { input, limits };
+        let header: [u8; 9] = decoder.array()?;
+        let is_valkey = header.starts_with(b"VALKEY");
+        let digits = str::from_utf8(&header[if is_valkey { 6 } else { 5 }..]).ok();
+        let version = digits.and_then(|digits| digits.parse().ok());
+        let version = version.ok_or_else(|| corrupt("its version is not a number"))?;
+        Ok(Self { decoder, is_valkey, version, database: 0, is_aof_base: false })
+    }
+
+    /// Returns how many bytes were read.
+    pub fn offset(&self) -> u64 {
+        self.decoder.input.offset
+    }
+
+    /// Returns the next key, or `None` at the end of a complete and intact file.
+    pub fn next_key(&mut self) -> io::Result<Option<RdbKey>> {
+        let mut expires_at_ms = None;
+        loop {
+            match self.decoder.array::<1>()?[0] {
+                RDB_OPCODE_EOF => return self.check_end().map(|()| None),
+                RDB_OPCODE_SELECTDB => self.database = self.decoder.length()?,
+                RDB_OPCODE_EXPIRETIME => {
+                    let seconds = i32::from_le_bytes(self.decoder.array()?);
+                    expires_at_ms = Some(i64::from(seconds) * 1_000);
+                }
+                RDB_OPCODE_EXPIRETIME_MS => {
+                    expires_at_ms = Some(i64::from_le_bytes(self.decoder.array()?));
+                }
+                RDB_OPCODE_AUX => {
+                    let (name, value) = (self.decoder.string()?, self.decoder.string()?);
+                    let is_about_aof = matches!(&name.head[..], b"aof-base" | b"aof-preamble");
+                    self.is_aof_base |= is_about_aof && value.head == b"1";
+                }
+                opcode @ RDB_OPCODE_MIN.. => self.skip_operands(opcode)?,
+                rdb_type => {
+                    let (name, value) = (self.decoder.string()?, self.value(rdb_type)?);
+                    // A negative time has expired too.
+                    let expires_at_ms = expires_at_ms.map(|ms| u64::try_from(ms).unwrap_or(0));
+                    return Ok(Some(RdbKey {
+                        database: self.database,
+                        name,
+                        expires_at_ms,
+                        value,
+                    }));
+                }
+            }
+        }
+    }
+
+    /// Passes each item of the last key's collection to `emit`.
+    pub fn read_collection(
+        &mut self,
+        encoding: CollectionEncoding,
+        emit: impl FnMut(RdbItem) -> io::Result<()>,
+    ) -> io::Result<()> {
+        encoding.read(&mut self.decoder, emit)
+    }
+
+    fn value(&mut self, rdb_type: u8) -> io::Result<RdbValue> {
+        match rdb_type {
+            RDB_TYPE_STRING => self.decoder.string().map(RdbValue::String),
+            RDB_TYPE_MODULE_2 => {
+                let name = module_type_name(self.decoder.length()?);
+                self.skip_module_data().map(|()| RdbValue::Module(name))
+            }
+            RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbValue::Zipmap),
+            _ => CollectionEncoding::new(rdb_type, self.is_valkey)
+                .map(RdbValue::Collection)
+                .ok_or_else(|| corrupt(&format!("it has a value of the unknown type {rdb_type}"))),
+        }
+    }
+
+    fn skip_operands(&mut self, opcode: u8) -> io::Result<()> {
+        match opcode {
+            RDB_OPCODE_KEY_META if !self.is_valkey => (0..self.decoder.length()?)
+                .try_for_each(|_| self.decoder.skip(4).and_then(|()| self.skip_module_data())),
+            RDB_OPCODE_SLOT_INFO => self.decoder.lengths::<3>().map(drop),
+            RDB_OPCODE_FUNCTION2 => self.decoder.skip_string(),
+            RDB_OPCODE_MODULE_AUX => {
+                self.decoder.lengths::<3>().and_then(|_| self.skip_module_data())
+            }
+            RDB_OPCODE_IDLE => self.decoder.length().map(drop),
+            RDB_OPCODE_FREQ => self.decoder.skip(1),
+            RDB_OPCODE_RESIZEDB => self.decoder.lengths::<2>().map(drop),
+            _ => Err(corrupt(&format!("it has the unknown opcode {opcode}"))),
+        }
+    }
+
+    /// Each piece follows its kind: the end, two kinds of integer, a float, a double or a string.
+    fn skip_module_data(&mut self) -> io::Result<()> {
+        loop {
+            match self.decoder.length()? {
+                0 => return Ok(()),
+                1 | 2 => self.decoder.length().map(drop)?,
+                3 => self.decoder.skip(4)?,
+                4 => self.decoder.skip(8)?,
+                5 => self.decoder.skip_string()?,
+                _ => return Err(corrupt("a module value is corrupt")),
+            }
+        }
+    }
+
+    fn check_end(&mut self) -> io::Result<()> {
+        let checksum = self.decoder.input.digest.clone().finalize();
+        if CHECKSUM_VERSION_MIN <= self.version
+            && ![0, checksum].contains(&u64::from_le_bytes(self.decoder.array()?))
+        {
+            return Err(corrupt("its checksum does not match: it is damaged"));
+        }
+        if self.is_aof_base || self.decoder.input.read(&mut [0])? != 0 {
+            return Err(corrupt("it is the base of an append-only file, and lacks later writes"));
+        }
+        Ok(())
+    }
+}
+
+/// The id of a module's type spells nine letters, before ten bits of version.
+fn module_type_name(id: u64) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let letter = |at: u32| char::from(LETTERS[(id >> (10 + 6 * at) & 63) as usize]);
+    (0..9).rev().map(letter).collect()
+}

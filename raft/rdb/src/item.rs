@@ -1,0 +1,117 @@
+//! The items that collections are read into, whatever their encoding.
+
+use std::io::{self, Read};
+use std::str::FromStr;
+
+use crate::compact::CompactDecoder;
+use crate::decoder::{RdbDecoder, malformed};
+
+/// Milliseconds, and a sequence number.
+pub type StreamId = [u64; 2];
+
+/// A part of a collection. A stream has its entries, its counters, and then its groups.
+#[derive(Debug, PartialEq)]
+#[expect(missing_docs, reason = "the fields are named as in Redis's commands")]
+pub enum RdbItem {
+    /// Of a list or set.
+    Element(Vec<u8>),
+    /// Of a hash. It does not expire if `expires_at_ms` is 0.
+    Field {
+        name: Vec<u8>,
+        value: Vec<u8>,
+        expires_at_ms: u64,
+    },
+    /// Of a sorted set.
+    Member {
+        name: Vec<u8>,
+        score: RdbScore,
+    },
+    /// Its fields and values alternate, and there is at least one pair.
+    StreamEntry {
+        id: StreamId,
+        fields: Vec<Vec<u8>>,
+    },
+    Counters(StreamCounters),
+    /// `entries_read` came with Redis 7, and is all ones if Redis did not know it.
+    Group {
+        name: Vec<u8>,
+        last_id: StreamId,
+        entries_read: Option<u64>,
+        pending: Vec<Delivery>,
+    },
+    /// Of the last group.
+    Consumer {
+        name: Vec<u8>,
+        seen_at_ms: u64,
+    },
+    /// A pending entry of the last group, which the last consumer owns.
+    ConsumerPending(StreamId),
+    /// A string exceeds its limit, so the next item is cut, or some are missing.
+    Oversized,
+}
+
+/// A score, as it was written.
+#[derive(Debug, PartialEq)]
+pub enum RdbScore {
+    /// May be NaN.
+    Binary(f64),
+    /// May be no number.
+    Text(Vec<u8>),
+}
+
+/// What a stream knows besides its entries and groups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the fields are named as in XINFO STREAM")]
+pub struct StreamCounters {
+    pub length: u64,
+    pub last_generated_id: StreamId,
+    pub max_deleted_id: StreamId,
+    pub entries_added: u64,
+}
+
+/// An entry that a group has delivered, and that is not acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the fields are those of XPENDING")]
+pub struct Delivery {
+    pub id: StreamId,
+    pub delivered_at_ms: u64,
+    pub count: u64,
+}
+
+/// A decoder, and where its items go.
+pub(crate) struct ItemReader<'a, R> {
+    pub(crate) decoder: &'a mut RdbDecoder<R>,
+    pub(crate) emit: &'a mut dyn FnMut(RdbItem) -> io::Result<()>,
+}
+
+impl<R: Read> ItemReader<'_, R> {
+    /// Reads a count, and that many parts.
+    pub(crate) fn repeat(
+        &mut self,
+        mut part: impl FnMut(&mut Self) -> io::Result<()>,
+    ) -> io::Result<()> {
+        (0..self.decoder.length()?).try_for_each(|_| part(self))
+    }
+
+    pub(crate) fn string(&mut self) -> io::Result<Vec<u8>> {
+        let string = self.decoder.string()?;
+        if !string.is_whole() {
+            (self.emit)(RdbItem::Oversized)?;
+        }
+        Ok(string.head)
+    }
+
+    /// Reads the entries of a compact encoding, unless it is oversized.
+    pub(crate) fn compact(&mut self, decode: CompactDecoder) -> io::Result<Option<Vec<Vec<u8>>>> {
+        let string = self.decoder.string_within(self.decoder.limits.compact_bytes_max)?;
+        if !string.is_whole() {
+            return (self.emit)(RdbItem::Oversized).map(|()| None);
+        }
+        decode(&string.head).map(Some).ok_or_else(malformed)
+    }
+}
+
+/// Parses an entry of a compact encoding that must be an integer.
+pub(crate) fn parse_integer<T: FromStr>(entry: &[u8]) -> io::Result<T> {
+    str::from_utf8(entry).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed)
+}

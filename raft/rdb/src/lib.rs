@@ -1,0 +1,30 @@
+//! Redis's RDB format, for `DUMP`, `RESTORE` and `steadfast import`.
+//!
+//! ```text
+//!   file, payload        what surrounds values: an RDB file, the result of DUMP
+//!   collection, stream   a value -> its items
+//!   decoder, compact     lengths, strings and LZF; listpack, ziplist and intset
+//!   encode               the few encodings that DUMP writes
+//! ```
+//!
+//! Collections are handed over item by item, and strings are cut at [`StringLimits`], so reading takes bounded memory
+//! whatever the input claims. What the items mean, such as that a set has no duplicates, is for the caller to check.
+//!
+//! `RESTORE` runs on every replica, also beside older releases. So what is accepted for a type that it takes must not
+//! change, not even to refuse input that Redis would never write.
+
+mod collection;
+mod compact;
+mod decoder;
+pub mod encode;
+mod file;
+mod item;
+mod payload;
+mod stream;
+pub mod types;
+
+pub use collection::{CollectionEncoding, CollectionKind};
+pub use decoder::{BoundedString, RdbDecoder, StringLimits, malformed};
+pub use file::{RdbFile, RdbKey, RdbValue, SIGNATURE_BYTES, is_rdb};
+pub use item::{Delivery, RdbItem, RdbScore, StreamCounters, StreamId};
+pub use payload::DumpPayload;

@@ -1,0 +1,149 @@
+//! The payload of `RESTORE` as a value.
+//!
+//! This runs in apply, so replicas of all releases must accept the same payloads, and make the same of them.
+
+use bytes::Bytes;
+use steadfast_codec::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use steadfast_codec::types::{LogTime, Value};
+use steadfast_rdb::types::*;
+use steadfast_rdb::{
+    CollectionEncoding, CollectionKind, Delivery, DumpPayload, RdbDecoder, RdbItem, RdbScore,
+    StreamId, StringLimits, malformed,
+};
+
+use super::serialize::RDB_TYPE_BLOOM;
+use crate::commands::hash::END_MAX;
+use crate::commands::number::float;
+use crate::commands::stream::group::{Group, Pending};
+use crate::commands::stream::id::Id;
+use crate::commands::stream::{Stream, fits};
+use crate::commands::{Failure, limit};
+use crate::keyspace::collection::{Collection, Content};
+
+/// The latest version whose values are known to be the same.
+const RDB_VERSION_MAX: u16 = 12;
+/// A snapshot with a longer item could not be loaded.
+const LIMITS: StringLimits =
+    StringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX };
+
+pub(super) fn deserialize(bytes: &[u8]) -> Result<Content, Failure> {
+    let payload = DumpPayload::parse(bytes).ok_or(limit::PAYLOAD)?;
+    if RDB_VERSION_MAX < payload.version || !payload.is_intact {
+        return Err("DUMP payload version or checksum are wrong".into());
+    }
+    let (rdb_type, mut decoder) = payload.value(LIMITS).ok_or(limit::PAYLOAD)?;
+    let content = if rdb_type == RDB_TYPE_STRING {
+        let string = decoder.string().ok().filter(|string| string.is_whole());
+        string.and_then(|it| Value::try_from(Bytes::from(it.head)).ok()).map(Content::Value)
+    } else {
+        read_collection(rdb_type, &mut decoder).map(Content::Collection)
+    };
+    content.filter(|_| decoder.is_empty()).ok_or(limit::PAYLOAD)
+}
+
+fn read_collection(rdb_type: u8, decoder: &mut RdbDecoder<&[u8]>) -> Option<Collection> {
+    // Listed here, so that a type which the decoder learns does not change what is applied.
+    let encoding = match rdb_type {
+        RDB_TYPE_LIST
+        | RDB_TYPE_SET
+        | RDB_TYPE_HASH
+        | RDB_TYPE_ZSET_2
+        | RDB_TYPE_LIST_ZIPLIST..=RDB_TYPE_STREAM_LISTPACKS_3
+        | RDB_TYPE_HASH_METADATA
+        | RDB_TYPE_HASH_LISTPACK_EX => CollectionEncoding::new(rdb_type, false)?,
+        RDB_TYPE_BLOOM => CollectionEncoding::new(RDB_TYPE_LIST, false)?,
+        _ => return None,
+    };
+    let mut collection = match encoding.kind {
+        _ if rdb_type == RDB_TYPE_BLOOM => Collection::Bloom(Default::default()),
+        CollectionKind::List => Collection::List(Default::default()),
+        CollectionKind::Set => Collection::Set(Default::default()),
+        CollectionKind::SortedSet => Collection::SortedSet(Default::default()),
+        CollectionKind::Hash => Collection::Hash(Default::default()),
+        CollectionKind::Stream => {
+            // It exists even without entries.
+            let mut builder = StreamBuilder::default();
+            encoding.read(decoder, |item| builder.add(item).ok_or_else(malformed)).ok()?;
+            return Some(builder.stream.into());
+        }
+    };
+    let add = |item| if add_item(&mut collection, item) { Ok(()) } else { Err(malformed()) };
+    encoding.read(decoder, add).ok()?;
+    (!collection.is_empty()).then_some(collection)
+}
+
+/// Returns false if the item is invalid, oversized or a duplicate.
+fn add_item(collection: &mut Collection, item: RdbItem) -> bool {
+    match (collection, item) {
+        (Collection::List(list), RdbItem::Element(element)) => {
+            list.push(&element);
+            true
+        }
+        (Collection::Set(set), RdbItem::Element(member)) => set.add(&member),
+        (Collection::Bloom(filter), RdbItem::Element(record)) => filter.load(&record),
+        (Collection::Hash(hash), RdbItem::Field { name, value, expires_at_ms }) => {
+            let deadline = (expires_at_ms != 0).then_some(LogTime(expires_at_ms));
+            deadline.is_none_or(|it| it <= END_MAX) && hash.add(&name, &value, deadline)
+        }
+        (Collection::SortedSet(set), RdbItem::Member { name, score }) => {
+            let score = match score {
+                RdbScore::Binary(score) => Some(score).filter(|score| !score.is_nan()),
+                RdbScore::Text(text) => float(&text).ok(),
+            };
+            score.is_some_and(|score| set.set(&name, score).is_none())
+        }
+        _ => false,
+    }
+}
+
+#[derive(Default)]
+struct StreamBuilder {
+    stream: Stream,
+    /// The last group, its pending entries in the order of their ids, and its last consumer.
+    group: Option<Group>,
+    pending: Vec<Delivery>,
+    consumer: u64,
+}
+
+impl StreamBuilder {
+    /// Returns `None` if the item is invalid, oversized or out of order.
+    fn add(&mut self, item: RdbItem) -> Option<()> {
+        let stream = &mut self.stream;
+        let id_of = |[ms, sequence]: StreamId| Id::new(ms, sequence);
+        match item {
+            RdbItem::StreamEntry { id, fields } => {
+                let fields: Vec<_> = fields.into_iter().map(Bytes::from).collect();
+                (stream.head().last < id_of(id) && fits(&fields)).then_some(())?;
+                stream.add(id_of(id), &fields);
+            }
+            RdbItem::Counters(counters) => {
+                let last = id_of(counters.last_generated_id);
+                (counters.length == stream.len() as u64 && stream.head().last <= last)
+                    .then_some(())?;
+                stream.set_counts(last, id_of(counters.max_deleted_id), counters.entries_added);
+            }
+            RdbItem::Group { name, last_id, entries_read, pending } => {
+                (name.len() <= KEY_BYTES_MAX && stream.group(&name).is_none()).then_some(())?;
+                let read = entries_read.or_else(|| stream.read_upto(id_of(last_id)));
+                let read = read.filter(|read| *read != u64::MAX);
+                self.group = Some(stream.add_group(&name, id_of(last_id), read));
+                self.pending = pending;
+            }
+            RdbItem::Consumer { name, seen_at_ms } => {
+                (name.len() <= KEY_BYTES_MAX).then_some(())?;
+                self.consumer = stream.see(self.group?, &name, LogTime(seen_at_ms)).number;
+            }
+            RdbItem::ConsumerPending(id) => {
+                let at = self.pending.binary_search_by_key(&id, |delivery| delivery.id).ok()?;
+                let Delivery { delivered_at_ms, count: times, .. } = self.pending[at];
+                let (consumer, delivered_at) = (self.consumer, LogTime(delivered_at_ms));
+                stream.give(self.group?, id_of(id), Pending { consumer, delivered_at, times });
+            }
+            RdbItem::Element(_)
+            | RdbItem::Field { .. }
+            | RdbItem::Member { .. }
+            | RdbItem::Oversized => return None,
+        }
+        Some(())
+    }
+}
