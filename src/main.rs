@@ -23,6 +23,7 @@ mod certs;
 mod config;
 mod dev;
 mod directory;
+mod help;
 mod http;
 mod items;
 mod memory;
@@ -117,13 +118,12 @@ enum Command {
     },
 }
 
-/// Builds the command line, hiding client options from the help of non-client commands.
 fn command_line() -> clap::Command {
     with_tools(tool::without_empty_variables(Args::command()))
 }
 
 fn with_tools(command: clap::Command) -> clap::Command {
-    with_own_help(command.subcommands(tools::TOOLS.iter().map(tools::Tool::listed)))
+    help::lay_out(command.subcommands(tools::TOOLS.iter().map(tools::Tool::listed)))
 }
 
 /// Returns what shells complete: clap_complete offers hidden commands, too.
@@ -133,27 +133,7 @@ fn completed() -> clap::Command {
     let tools = tools::TOOLS.iter().map(tools::Tool::described);
     let command = clap::Command::new("steadfast").version(env!("CARGO_PKG_VERSION"));
     let command = command.args(whole.get_arguments().cloned());
-    with_own_help(command.subcommands(shown).subcommands(tools))
-}
-
-fn with_own_help(mut command: clap::Command) -> clap::Command {
-    command = command.mut_subcommand("do", |it| it.after_long_help(suggestions::all_operations()));
-    command.build();
-    ["start", "dev", "certs", "completions"].into_iter().fold(command, |command, name| {
-        command.mut_subcommand(name, |command| {
-            command.mut_args(|arg| {
-                let client = arg.get_help_heading() == Some(steadfast_cli::command::HEADING);
-                if ["start", "dev"].contains(&name) && arg.get_id() == "token_file" {
-                    arg.help("Require the token in this file from clients and peers")
-                        .help_heading(None)
-                } else if client {
-                    arg.hide(true)
-                } else {
-                    arg
-                }
-            })
-        })
-    })
+    help::lay_out(command.subcommands(shown).subcommands(tools))
 }
 
 /// Prints completions.

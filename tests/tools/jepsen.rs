@@ -17,7 +17,9 @@ fn global_options_are_accepted_and_flags_suggested() {
     let help = run(&["run", "--help"]);
     let said = String::from_utf8_lossy(&help.stdout);
     assert!(help.status.success() && said.contains("Usage: steadfast jepsen run"), "{said}");
-    assert!(said.contains("--endpoint") && said.contains("--verbose"), "{said}");
+    assert!(said.contains("`steadfast --help`") && !said.contains("--show-curl"), "{said}");
+    let global = run(&["run", "--endpoint", "127.0.0.1:1", "--verbose", "--help"]);
+    assert!(global.status.success(), "{global:?}");
     for (arguments, tip) in [
         (&["run", "--json"][..], "use `-o json`"),
         (&["rum"], "a similar subcommand exists: 'run'"),

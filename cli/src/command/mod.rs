@@ -33,12 +33,8 @@ pub mod write;
 #[cfg(test)]
 mod tests;
 
-/// What the help calls the options of [`Globals`].
-pub const HEADING: &str = "Client options";
-
 /// What every command of the client takes.
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = HEADING)]
 pub struct Globals {
     /// Node to connect to; repeat for failover
     #[arg(

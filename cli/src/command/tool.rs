@@ -82,9 +82,10 @@ impl<C: clap::Subcommand> Line<C> {
             println!("{}", description.expect("it becomes JSON"));
             std::process::exit(0);
         }
-        let matches = without_empty_variables(command.clone()).try_get_matches();
+        let matches = hide_global_options(without_empty_variables(command.clone())).try_get_matches();
         let matches = matches.unwrap_or_else(|error| {
-            let mut error = as_typed(error, command.mut_args(|arg| arg.env(None::<&str>)));
+            let words_alone = hide_global_options(command.mut_args(|arg| arg.env(None::<&str>)));
+            let mut error = as_typed(error, words_alone);
             if let Some(meant) = guess_flag(&error) {
                 correct(&mut error, &meant);
             }
@@ -103,6 +104,19 @@ pub fn without_empty_variables(command: clap::Command) -> clap::Command {
         let variable = arg.get_env().and_then(env::var_os);
         if variable.is_some_and(|value| value.is_empty()) { arg.env(None::<&str>) } else { arg }
     })
+}
+
+/// Replaces the global options in the help of a command, and of those below it, with one line. They are still accepted.
+pub fn hide_global_options(mut command: clap::Command) -> clap::Command {
+    const POINTER: &str = "Global options are listed by `steadfast --help`.";
+    // Building copies them into the subcommands.
+    command.build();
+    let own = command.get_after_long_help().map(|own| format!("{POINTER}\n\n{own}"));
+    command
+        .after_help(POINTER)
+        .after_long_help(own.unwrap_or_else(|| POINTER.to_owned()))
+        .mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg })
+        .mut_subcommands(hide_global_options)
 }
 
 /// Returns the error for the arguments alone. clap treats environment values as typed arguments,
