@@ -7,7 +7,13 @@ use crate::suggestions;
 
 /// clap lists all commands under one heading, so the help's template lists them instead.
 const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
-    ("Data", &["get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do", "export", "import"]),
+    (
+        "Data",
+        &[
+            "get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do", "export",
+            "import",
+        ],
+    ),
     ("Cluster", &["cluster", "node", "shard", "placement", "namespace", "cache", "keys"]),
     ("Access", &["user", "role", "token", "certs"]),
     ("Server", &["start", "dev"]),
@@ -74,7 +80,10 @@ mod tests {
             subcommands.extend(subcommand.get_subcommands().cloned());
             for help in [subcommand.render_help(), subcommand.render_long_help()] {
                 let help = help.to_string();
-                assert!(!help.contains("--show-curl") && help.contains("`steadfast --help`"), "{help}");
+                assert!(
+                    !help.contains("--show-curl") && help.contains("`steadfast --help`"),
+                    "{help}"
+                );
             }
         }
     }
@@ -82,8 +91,10 @@ mod tests {
     #[test]
     fn global_options_are_accepted_in_every_position() {
         for typed in ["-o json shard show 1", "shard -o json show 1", "shard show 1 -o json"] {
-            let matches = command_line().try_get_matches_from(format!("steadfast {typed}").split(' '));
-            let output = matches.expect(typed).get_raw("output").map(|mut it| it.any(|it| it == "json"));
+            let matches =
+                command_line().try_get_matches_from(format!("steadfast {typed}").split(' '));
+            let output =
+                matches.expect(typed).get_raw("output").map(|mut it| it.any(|it| it == "json"));
             assert_eq!(output, Some(true), "{typed}");
         }
     }

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use steadfast_cli::command::cluster::report::Report;
-use steadfast_cli::command::cluster::wait::Goal;
 use steadfast_cli::launch::ServerProcess;
-use steadfast_cli::output::Output;
 use steadfast_cli::output::style::{Format, Style};
+use steadfast_cli::output::{Goal, Output, Report};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::node::DevNode;

@@ -9,11 +9,10 @@ use steadfast_cli::client::curl::quoted;
 use steadfast_cli::client::tls::{CA_ENV, Tls};
 use steadfast_cli::client::token::{TOKEN_FILE_ENV, Token};
 use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT};
-use steadfast_cli::command::cluster::report::Report;
 use steadfast_cli::command::cluster::survey::ask;
-use steadfast_cli::command::cluster::wait::Goal;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::{NotReady, wait_until_ready};
+use steadfast_cli::output::{Goal, Report};
 use tokio::time::Instant;
 
 use super::node::{Access, DevNode};

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
 
+use super::answer::read_body;
 use super::error::root_cause;
 use super::kv::Consistency;
+use super::push_parameter;
 use super::{ANSWER_GRACE, Answer, Call, Client, ClientError};
-use super::{push_parameter, read_body};
 use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::Method;
 
-use super::kv::{Condition, Read, as_read, number, text};
+use super::answer::{number, text};
+use super::kv::{Condition, Read, as_read};
 use super::{Call, Client, ClientError, push_parameter};
 use crate::api::duration::format_ms;
 use crate::api::{header, key};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::Call;
+use super::call::Call;
 
 /// Maximum size of a single argument: the kernel allows 128 KiB.
 const ARGUMENT_BYTES_MAX: usize = 64 << 10;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 
+use super::answer::{number, text};
 use super::{Answer, Call, Client, ClientError, push_parameter};
 use crate::api::duration::format_ms;
 use crate::api::problem::code;
@@ -319,12 +320,4 @@ impl Facts {
             map_epoch: number(headers, header::MAP_EPOCH).unwrap_or_default(),
         }
     }
-}
-
-pub(super) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
-    headers.get(name)?.to_str().ok().map(str::to_owned)
-}
-
-pub(super) fn number<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
-    headers.get(name)?.to_str().ok()?.parse().ok()
 }

@@ -26,31 +26,31 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use reqwest::header::{AUTHORIZATION, HeaderMap, LOCATION};
-use reqwest::{Method, StatusCode};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use reqwest::StatusCode;
+use reqwest::header::AUTHORIZATION;
 use tokio::time::Instant;
 
-use crate::api::duration::format_ms;
-use crate::api::problem::Problem;
-use crate::api::{READ_TIMEOUT_DEFAULT, WRITE_TIMEOUT_DEFAULT, header};
+use crate::api::header;
 
+mod answer;
 pub mod bulk;
 pub mod cache;
+mod call;
 pub mod cluster;
 pub mod command;
 pub mod curl;
+mod endpoint;
 pub mod error;
 mod failover;
 mod fan_out;
+mod health;
 pub mod incr;
 pub mod kv;
 pub mod list;
 pub mod many;
 pub mod membership;
 mod route;
+mod routing_table;
 pub mod tls;
 pub mod token;
 pub mod txn;
@@ -60,6 +60,9 @@ pub mod watch;
 #[cfg(test)]
 mod tests;
 
+use answer::{Answer, REDIRECTS_MAX, read_body};
+use call::{Call, push_parameter};
+use endpoint::{endpoint, endpoints, is_encrypted};
 pub use error::{ClientError, Error};
 use tls::Tls;
 
@@ -77,10 +80,6 @@ const CONNECT_TIMEOUT: Duration = ANSWER_GRACE;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum idle connections to keep to one node.
 const IDLE_CONNECTIONS_MAX: usize = 64;
-/// Maximum redirects of one request: leaders may change on the way.
-const REDIRECTS_MAX: usize = 3;
-/// Maximum response size. The largest legitimate one is a value.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Talks to a cluster. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -91,43 +90,14 @@ pub struct Client {
     encrypted: bool,
     /// The equivalent curl options.
     curl_options: String,
-    seen: Arc<failover::NodeHealth>,
+    seen: Arc<health::NodeHealth>,
     timeout: Option<Duration>,
     /// Whether forwarding is disabled.
     direct: bool,
     /// `None`: requests go to the endpoints, which forward them.
-    router: Option<Arc<route::Router>>,
+    router: Option<Arc<routing_table::Router>>,
     token: Option<token::Token>,
     curl: Option<Arc<curl::Curl>>,
-}
-
-/// One request.
-#[derive(Clone, Debug)]
-struct Call {
-    method: Method,
-    /// The path and the query.
-    target: String,
-    headers: Vec<(&'static str, String)>,
-    body: Bytes,
-    /// What `--show-curl` shows in place of a body that has a secret.
-    shown_body: Option<Bytes>,
-    /// The default timeout.
-    default_timeout: Duration,
-    /// Extra time for a long poll.
-    waits: Duration,
-    /// Whether the server takes the caller's timeout as a parameter.
-    takes_timeout: bool,
-    /// Whether it could change anything.
-    mutates: bool,
-}
-
-/// A whole response.
-#[derive(Debug)]
-struct Answer {
-    endpoint: String,
-    status: StatusCode,
-    headers: HeaderMap,
-    body: Bytes,
 }
 
 impl Client {
@@ -296,175 +266,9 @@ impl Client {
             request = request.header(AUTHORIZATION, token.header());
         }
         // Readiness probes are not the caller's requests.
-        if let Some(curl) = self.curl.as_ref().filter(|_| call.target != failover::READY_PATH) {
+        if let Some(curl) = self.curl.as_ref().filter(|_| call.target != health::READY_PATH) {
             curl.show(&url, call);
         }
         request.body(call.body.clone())
     }
-}
-
-impl Call {
-    /// Returns a request without headers and body.
-    fn new(method: Method, target: String) -> Self {
-        let mutates = method != Method::GET;
-        Self {
-            mutates,
-            method,
-            target,
-            headers: Vec::new(),
-            body: Bytes::new(),
-            shown_body: None,
-            default_timeout: if mutates { WRITE_TIMEOUT_DEFAULT } else { READ_TIMEOUT_DEFAULT },
-            waits: Duration::ZERO,
-            takes_timeout: true,
-        }
-    }
-
-    /// Returns a request with a JSON body.
-    fn post_json(target: String, body: &impl Serialize) -> Self {
-        Self::of_json(target, serde_json::to_vec(body).expect("strings and numbers become JSON"))
-    }
-
-    /// Returns a request whose body is this JSON.
-    fn of_json(target: String, body: Vec<u8>) -> Self {
-        Self {
-            headers: vec![("content-type", "application/json".to_owned())],
-            body: body.into(),
-            ..Self::new(Method::POST, target)
-        }
-    }
-
-    /// Marks the request as read-only, whatever its method.
-    fn reading(self) -> Self {
-        Self { mutates: false, default_timeout: READ_TIMEOUT_DEFAULT, ..self }
-    }
-
-    /// Returns the same request with one more header.
-    fn with(mut self, name: &'static str, value: &str) -> Self {
-        self.headers.push((name, value.to_owned()));
-        self
-    }
-
-    /// Returns the target, with the timeout in its query.
-    fn full_target(&self, timeout: Option<Duration>) -> String {
-        let mut target = self.target.clone();
-        if let Some(timeout) = timeout.filter(|_| self.takes_timeout) {
-            // A server counts whole milliseconds, and takes no less than one.
-            let ms = u64::try_from(timeout.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
-            push_parameter(&mut target, "timeout", &format_ms(ms.max(1)));
-        }
-        target
-    }
-}
-
-impl Answer {
-    /// Returns the endpoint that a redirect names. Its path and query are those that were asked for.
-    fn redirected_to(&self) -> Result<String, ClientError> {
-        let location = self.headers.get(LOCATION).and_then(|location| location.to_str().ok());
-        let parts = location.and_then(|location| location.split_once("://"));
-        let next = parts.and_then(|(scheme, rest)| {
-            let authority = rest.split(['/', '?']).next()?;
-            endpoint(&format!("{scheme}://{authority}"), "").ok()
-        });
-        next.ok_or_else(|| ClientError::Strange {
-            endpoint: self.endpoint.clone(),
-            why: format!("redirected to {location:?}"),
-            mutates: false,
-        })
-    }
-
-    /// Turns everything but a success into an error.
-    fn checked(self, mutates: bool) -> Result<Self, ClientError> {
-        if self.status.is_success() || self.status == StatusCode::NOT_MODIFIED {
-            return Ok(self);
-        }
-        if self.status == StatusCode::TEMPORARY_REDIRECT {
-            let why = format!("redirected for the {}th time", REDIRECTS_MAX + 1);
-            return Err(ClientError::Strange { endpoint: self.endpoint, why, mutates: false });
-        }
-        match serde_json::from_slice::<Problem>(&self.body) {
-            Ok(problem) => Err(ClientError::Problem {
-                endpoint: self.endpoint,
-                headers: Box::new(self.headers),
-                problem: Box::new(problem),
-            }),
-            Err(_) => {
-                let why = format!("returned {} without an explanation", self.status);
-                Err(ClientError::Strange { endpoint: self.endpoint, why, mutates })
-            }
-        }
-    }
-
-    /// Reads the body as JSON.
-    fn json<T: DeserializeOwned>(&self, mutates: bool) -> Result<T, ClientError> {
-        serde_json::from_slice(&self.body).map_err(|error| ClientError::Strange {
-            endpoint: self.endpoint.clone(),
-            why: format!("sent an unexpected response: {error}"),
-            mutates,
-        })
-    }
-}
-
-/// Adds a parameter whose value needs no escaping.
-fn push_parameter(target: &mut String, name: &str, value: &str) {
-    target.push(if target.contains('?') { '&' } else { '?' });
-    target.push_str(name);
-    target.push('=');
-    target.push_str(value);
-}
-
-/// Reads a whole body, up to a bound.
-async fn read_body(mut response: reqwest::Response) -> Result<Bytes, String> {
-    let mut body = BytesMut::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| error::root_cause(&error))? {
-        if ANSWER_BYTES_MAX < body.len() + chunk.len() {
-            return Err(format!("its response is longer than {ANSWER_BYTES_MAX} bytes"));
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(body.freeze())
-}
-
-/// Returns the endpoints in texts that may each name several, with commas or spaces between them.
-fn endpoints(texts: &[String], usual_scheme: &str) -> Result<Vec<String>, ClientError> {
-    let mut endpoints = Vec::new();
-    for text in texts {
-        let names = text.split([',', ' ', '\t', '\r', '\n']).filter(|name| !name.is_empty());
-        let before = endpoints.len();
-        for name in names {
-            endpoints.push(endpoint(name, usual_scheme)?);
-        }
-        if endpoints.len() == before {
-            let (text, why) = (text.clone(), "it names none".to_owned());
-            return Err(ClientError::BadEndpoint { text, why });
-        }
-    }
-    Ok(endpoints)
-}
-
-fn is_encrypted(endpoints: &[String]) -> bool {
-    endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
-}
-
-/// Returns `text` as `http://host:port` or `https://host:port`.
-fn endpoint(text: &str, usual_scheme: &str) -> Result<String, ClientError> {
-    let refuse =
-        |why: &str| ClientError::BadEndpoint { text: text.to_owned(), why: why.to_owned() };
-    let (named, authority) = text.split_once("://").unwrap_or(("", text));
-    let scheme = if named.is_empty() { usual_scheme } else { named }.to_ascii_lowercase();
-    if !["http", "https"].contains(&scheme.as_str()) {
-        return Err(refuse("only http and https are supported"));
-    }
-    let authority = authority.strip_suffix('/').unwrap_or(authority);
-    if authority.is_empty() || authority.contains(['/', '?', '#', '@']) {
-        return Err(refuse("it must be host:port and nothing more"));
-    }
-    let url = format!("{scheme}://{authority}");
-    let parsed = reqwest::Url::parse(&url).map_err(|error| refuse(&error.to_string()))?;
-    // With a scheme, its default port applies, as behind a proxy.
-    let is_usual = authority.ends_with(if scheme == "https" { ":443" } else { ":80" });
-    if named.is_empty() && parsed.port().is_none() && !is_usual {
-        return Err(refuse("it has no port; the default is 7301"));
-    }
-    Ok(url)
 }

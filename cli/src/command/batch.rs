@@ -3,17 +3,16 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use super::{CommandError, write};
-use crate::api::key::from_key64;
+use super::error::CommandError;
+use super::write;
 use crate::api::many::{BatchRequest, ManyAnswer};
 use crate::api::ops::{DeleteOp, GetOp, IncrOp, Op, PutOp};
 use crate::api::problem::code;
 use crate::api::txn::TxnRequest;
 use crate::client::{Client, ClientError};
 use crate::output::Output;
-use crate::output::data::Data;
+use crate::output::data::{Data, bytes_of};
 
-/// The long help text.
 pub(super) const BATCH_HELP: &str = "\
 Runs multiple independent operations. Those in the same slot run in order.
 
@@ -34,7 +33,6 @@ worst code: 7 if any outcome is unknown.";
 /// Longest text of a batch: it is held in memory, with what came of it.
 const BYTES_MAX: usize = 256 << 20;
 
-/// Carries out many operations.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Batch {
     /// The operations, @FILE to read a file, or - for standard input
@@ -43,7 +41,6 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let bytes = write::read_text(&self.operations, BYTES_MAX, "a batch")?;
         let ops = parse(&bytes)?;
@@ -55,9 +52,11 @@ impl Batch {
 
 /// Reads operations: one object that has them all, or one on each line.
 fn parse(bytes: &[u8]) -> Result<Vec<Op>, CommandError> {
-    let unreadable = |what: String| CommandError::Usage {
-        what: format!("the operations cannot be read: {what}"),
-        advice: "steadfast batch --help shows examples".to_owned(),
+    let unreadable = |what: String| {
+        CommandError::usage(
+            format!("the operations cannot be read: {what}"),
+            "steadfast batch --help shows examples",
+        )
     };
     let ops = match serde_json::from_slice::<BatchRequest>(bytes) {
         Ok(request) => request.ops,
@@ -83,15 +82,9 @@ fn key(op: &Op) -> Vec<u8> {
     | Op::Put(PutOp { key, key64, .. })
     | Op::Delete(DeleteOp { key, key64, .. })
     | Op::Incr(IncrOp { key, key64, .. })) = op;
-    match (key, key64) {
-        (Some(text), _) => text.clone().into_bytes(),
-        (None, base64) => {
-            from_key64(base64.as_deref().unwrap_or_default().as_bytes()).unwrap_or_default()
-        }
-    }
+    bytes_of(key.as_ref(), key64.as_ref())
 }
 
-/// The long help text.
 pub(super) const TXN_HELP: &str = "\
 Runs an atomic transaction: all operations take effect with one version, or none does. The keys must
 be in one slot, so give them the same {tag}.
@@ -110,7 +103,6 @@ The transaction is the JSON body of POST /v1/txn:
 Exits with 0 if the conditions held, 4 if they did not (`else` ran) or an increment failed (nothing
 was applied), and 7 if the outcome is unknown.";
 
-/// Changes several keys at once.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Txn {
     /// The transaction, @FILE to read a file, or - for standard input
@@ -119,7 +111,6 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let bytes = write::read_text(&self.transaction, TXN_BYTES_MAX, "a transaction")?;
         let request = parse_txn(&bytes)?;
@@ -131,13 +122,14 @@ impl Txn {
 const TXN_BYTES_MAX: usize = 8 << 20;
 
 fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CommandError> {
-    serde_json::from_slice(bytes).map_err(|error| CommandError::Usage {
-        what: format!("the transaction cannot be read: {error}"),
-        advice: "steadfast txn --help shows an example".to_owned(),
+    serde_json::from_slice(bytes).map_err(|error| {
+        CommandError::usage(
+            format!("the transaction cannot be read: {error}"),
+            "steadfast txn --help shows an example",
+        )
     })
 }
 
-/// The long help text.
 pub(super) const DO_HELP: &str = "\
 Runs any Redis data command.
 
@@ -150,7 +142,6 @@ Examples:
 Exits with 3 if the reply is nil, 4 if the key's value does not allow the command, and 7 if the
 outcome is unknown.";
 
-/// Carries out any operation on data.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Do {
     /// The command and its arguments; put `--` before a non-numeric argument that starts with a
@@ -160,7 +151,6 @@ pub struct Do {
 }
 
 impl Do {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| word.as_bytes()).collect();
         let done = client.command(&words).await.map_err(for_shell)?;
@@ -183,10 +173,10 @@ fn for_shell(mut error: ClientError) -> CommandError {
     if problem.code != code::BAD_COMMAND {
         return error.into();
     }
-    CommandError::Usage {
-        what: problem.detail.clone(),
-        advice: "steadfast do --help lists all commands and their arguments".to_owned(),
-    }
+    CommandError::usage(
+        problem.detail.clone(),
+        "steadfast do --help lists all commands and their arguments",
+    )
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use futures_util::future::join_all;
 
-use super::CommandError;
 use super::cluster::survey::survey;
+use super::error::CommandError;
 use crate::api::cache::Rank;
 use crate::api::cluster::POLICIES;
 use crate::api::namespace::NamespaceRequest;
@@ -11,7 +11,6 @@ use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::cache::{CacheReport, TopReport};
 
-/// The long help text.
 pub(super) const HELP: &str = "\
 Shows cache statistics.
 
@@ -30,7 +29,6 @@ Examples:
 Counters start with each node; a namespace's evictions count from its creation. Each reachable node
 reports the shards it leads.";
 
-/// The long help text.
 pub(super) const KEYS_HELP: &str = "\
 Shows the largest or most used keys.
 
@@ -42,7 +40,6 @@ Examples:
 Leaders scan their keys incrementally while serving. Usage is tracked once a node is half full, and
 only with an lfu, lru or s3-fifo policy: see `steadfast cluster eviction`.";
 
-/// The commands about the cluster as a cache.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Cache {
     /// Show hit ratio, keys, bytes and evictions
@@ -50,7 +47,6 @@ pub enum Cache {
     Status,
 }
 
-/// Shows keys that stand out.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Keys {
     /// Show the largest keys
@@ -67,7 +63,6 @@ pub struct Keys {
 }
 
 impl Cache {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let Self::Status = self;
         let (views, silent) =
@@ -77,7 +72,6 @@ impl Cache {
 }
 
 impl Keys {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let rank = if self.hot { Rank::Uses } else { Rank::Bytes };
         let count = usize::from(self.limit);
@@ -114,7 +108,6 @@ async fn ask<T>(
     }
 }
 
-/// The long help text.
 pub(super) const NAMESPACE_HELP: &str = "\
 Sets a quota, eviction policy, default TTL and maximum value size for a key prefix.
 
@@ -125,7 +118,6 @@ Examples:
   steadfast namespace delete pages
   steadfast cache status                        usage per namespace";
 
-/// The commands about namespaces.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Namespace {
     /// List namespaces
@@ -161,7 +153,6 @@ pub enum Namespace {
 }
 
 impl Namespace {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Namespaces(match self {
             Self::List => client.namespaces().await?,

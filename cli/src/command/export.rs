@@ -6,10 +6,9 @@ use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use indicatif::{ProgressBar, ProgressStyle};
-
-use super::CommandError;
+use super::error::CommandError;
 use super::read::Reading;
+use super::stderr::progress_bar;
 use crate::api::bulk::{Line, Manifest};
 use crate::api::key::to_key64;
 use crate::client::Client;
@@ -17,7 +16,6 @@ use crate::output::Output;
 use crate::output::data::Data;
 use crate::output::visible::JsonLines;
 
-/// The long help text.
 pub(super) const HELP: &str = "\
 Exports keys with their values and TTLs as JSON lines, for `steadfast import`.
 
@@ -37,7 +35,9 @@ from permanent quorum loss. For each shard it exports the most up-to-date replic
 entry that replica knew was committed, and reports its age. Exits with 10 if the directories lack
 any shard.";
 
-/// Exports keys.
+const BAR_OF_KEYS: &str = "  {human_pos} keys  {per_sec}  {elapsed}";
+
+/// The arguments of `steadfast export`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Export {
     /// Key prefix [default: all keys]
@@ -126,7 +126,6 @@ impl Export {
         }
     }
 
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         let consistency = self.reading.level(None)?;
         let prefix = self.prefix.into_vec();
@@ -148,7 +147,7 @@ impl Export {
             (None, Some(path)) => Sink::new(Box::new(create(path)?)),
             (None, None) => Sink::new(Box::new(JsonLines::stdout())),
         };
-        let bar = bar(quiet);
+        let bar = progress_bar(BAR_OF_KEYS, quiet);
         let (mut unwritten, mut broken) = (None, None);
         while unwritten.is_none() && broken.is_none() {
             match export.next().await {
@@ -216,15 +215,6 @@ pub(super) fn is_more(line: &[u8]) -> bool {
     line.trim_ascii_end().ends_with(b",\"more\":true}")
 }
 
-/// Returns a progress bar, if on a terminal.
-fn bar(quiet: bool) -> ProgressBar {
-    if quiet {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("  {human_pos} keys  {per_sec}  {elapsed}");
-    ProgressBar::no_length().with_style(style.expect("a template that a test shows"))
-}
-
 /// Opens a file to resume an export, truncating it to the last cursor.
 fn reopen(path: &Path, prefix: &[u8]) -> Result<(File, Begun), CommandError> {
     let unusable = |error: &io::Error| unwritable(path, error);
@@ -233,16 +223,16 @@ fn reopen(path: &Path, prefix: &[u8]) -> Result<(File, Begun), CommandError> {
     let (manifest, begun) = begun(BufReader::new(&file)).map_err(|error| unusable(&error))?;
     let name = path.display();
     let Some((manifest, begun)) = manifest.zip(begun) else {
-        return Err(CommandError::Usage {
-            what: format!("{name} has no cursor to resume from"),
-            advice: format!("remove it, and export again with -f {name}"),
-        });
+        return Err(CommandError::usage(
+            format!("{name} has no cursor to resume from"),
+            format!("remove it, and export again with -f {name}"),
+        ));
     };
     if manifest.prefix64.unwrap_or_default() != to_key64(prefix) {
-        return Err(CommandError::Usage {
-            what: format!("{name} was started with another prefix"),
-            advice: "use the same prefix".to_owned(),
-        });
+        return Err(CommandError::usage(
+            format!("{name} was started with another prefix"),
+            "use the same prefix",
+        ));
     }
     if let Begun::At { bytes, .. } = &begun {
         file.set_len(*bytes).map_err(|error| unusable(&error))?;
@@ -302,7 +292,7 @@ fn unwritable(path: &Path, error: &io::Error) -> CommandError {
     } else {
         (format!("{name} cannot be used: {error}"), "choose a writable file")
     };
-    CommandError::Usage { what, advice: advice.to_owned() }
+    CommandError::usage(what, advice)
 }
 
 /// Whether the pipe was closed, as by `head`.
@@ -392,7 +382,7 @@ mod tests {
 
     #[test]
     fn the_bar_can_be_drawn() {
-        bar(false).finish_and_clear();
-        assert!(bar(true).is_hidden());
+        progress_bar(BAR_OF_KEYS, false).finish_and_clear();
+        assert!(progress_bar(BAR_OF_KEYS, true).is_hidden());
     }
 }

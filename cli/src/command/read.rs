@@ -6,8 +6,10 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::pin::pin;
 use std::time::Duration;
 
-use super::{CommandError, Globals, etag, key_bytes, say, timeout};
-use crate::api::duration::parse_ms;
+use super::args::{etag, key_bytes, staleness_ms, timeout};
+use super::error::CommandError;
+use super::globals::Globals;
+use super::stderr::say;
 use crate::api::list::{ListAnswer, PAGE_MAX};
 use crate::api::watch::{WatchEvent, WatchEventKind};
 use crate::client::Client;
@@ -20,7 +22,6 @@ use crate::output::{Output, visible};
 /// How long to wait for a change by default.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// The long help text.
 pub(super) const GET_HELP: &str = "\
 Reads a key.
 
@@ -35,7 +36,6 @@ Examples:
 
 Exits with 3 if the key does not exist, and 8 if the wait times out.";
 
-/// Reads a key.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Get {
     /// The key: 1 to 1024 arbitrary bytes
@@ -84,13 +84,6 @@ enum Promise {
     Stale,
 }
 
-pub(super) fn staleness_ms(text: &str) -> Result<u64, String> {
-    match parse_ms(text).map_err(|error| error.to_string())? {
-        0 => Err("--max-staleness must be at least 1ms".to_owned()),
-        ms => Ok(ms),
-    }
-}
-
 impl Reading {
     pub(super) fn level(self, min_revision: Option<u64>) -> Result<Consistency, CommandError> {
         let Self { consistency, max_staleness } = self;
@@ -99,10 +92,10 @@ impl Reading {
             Promise::Stale => {
                 Ok(Consistency::Stale { max_staleness_ms: max_staleness, min_revision })
             }
-            Promise::Linearizable | Promise::Lease if is_bounded => Err(CommandError::Usage {
-                what: "--max-staleness and --min-revision apply only to stale reads".to_owned(),
-                advice: "steadfast get KEY --consistency stale --max-staleness 500ms".to_owned(),
-            }),
+            Promise::Linearizable | Promise::Lease if is_bounded => Err(CommandError::usage(
+                "--max-staleness and --min-revision apply only to stale reads",
+                "steadfast get KEY --consistency stale --max-staleness 500ms",
+            )),
             Promise::Linearizable => Ok(Consistency::Linearizable),
             Promise::Lease => Ok(Consistency::Lease),
         }
@@ -110,16 +103,15 @@ impl Reading {
 }
 
 impl Get {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let level = self.reading.level(self.min_revision)?;
         let key = key_bytes(self.key)?;
         let waits = self.wait.is_some() || self.if_changed.is_some();
         if waits && level != Consistency::Linearizable {
-            return Err(CommandError::Usage {
-                what: "only a linearizable read can wait".to_owned(),
-                advice: "steadfast get KEY --wait 30s".to_owned(),
-            });
+            return Err(CommandError::usage(
+                "only a linearizable read can wait",
+                "steadfast get KEY --wait 30s",
+            ));
         }
         let read = match (self.if_changed, self.wait) {
             (Some(etag), wait) => {
@@ -140,7 +132,6 @@ impl Get {
     }
 }
 
-/// The long help text.
 pub(super) const MGET_HELP: &str = "\
 Reads multiple keys from any shards.
 
@@ -152,7 +143,6 @@ Examples:
 Keys are read independently, not as a snapshot. Exits with 3 if any key does not exist, and 6 if any
 could not be read.";
 
-/// Reads many keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Mget {
     /// The keys
@@ -164,7 +154,6 @@ pub struct Mget {
 }
 
 impl Mget {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let level = self.reading.level(None)?;
         let keys = self.keys.into_iter().map(key_bytes).collect::<Result<Vec<_>, _>>()?;
@@ -173,7 +162,6 @@ impl Mget {
     }
 }
 
-/// The long help text.
 pub(super) const LIST_HELP: &str = "\
 Lists keys in order, across all shards.
 
@@ -185,7 +173,6 @@ Examples:
 
 Each page of 1000 keys is read separately. A key that exists throughout is listed exactly once.";
 
-/// Lists keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct List {
     /// Key prefix [default: all keys]
@@ -202,7 +189,6 @@ pub struct List {
 }
 
 impl List {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let (prefix, values) = (self.prefix.into_vec(), self.values);
         let mut all = ListAnswer::default();
@@ -221,7 +207,6 @@ impl List {
     }
 }
 
-/// The long help text.
 pub(super) const WATCH_HELP: &str = "\
 Streams key changes until Ctrl-C.
 
@@ -234,7 +219,6 @@ Examples:
 Fails over to another endpoint if the node fails. Prints a gap if changes are no longer available.
 Exits with 6 if no endpoint can serve the watch for a minute.";
 
-/// Watches keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Watch {
     /// Key prefix [default: all keys]
@@ -251,7 +235,6 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Runs the command.
     pub(super) async fn run(
         self,
         client: &Client,
@@ -270,12 +253,7 @@ impl Watch {
                 event = watch.next() => event,
             };
             let event = event.inspect_err(|_error| say(&how_to_resume(watch.position())))?;
-            match print(
-                &event,
-                globals.output,
-                io::stdout().is_terminal(),
-                &mut io::stdout().lock(),
-            ) {
+            match print(&event, globals.output) {
                 Ok(()) => {}
                 // The pipe was closed, as by `head`.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Output::Streamed),
@@ -299,19 +277,12 @@ fn how_to_resume(position: &str) -> String {
     format!("to continue, repeat the command with --after {position}")
 }
 
-fn print(
-    event: &WatchEvent,
-    format: Format,
-    is_terminal: bool,
-    out: &mut impl Write,
-) -> io::Result<()> {
+fn print(event: &WatchEvent, format: Format) -> io::Result<()> {
+    let (mut out, is_terminal) = (io::stdout().lock(), io::stdout().is_terminal());
     match (format, event.key()) {
         (Format::Json, _) => {
-            writeln!(
-                visible::JsonLines::new(&mut *out, is_terminal),
-                "{}",
-                serde_json::to_string(event)?
-            )?;
+            let json = serde_json::to_string(event)?;
+            writeln!(visible::JsonLines::new(&mut out, is_terminal), "{json}")?;
         }
         (Format::Table, _) => writeln!(out, "{}", line(event))?,
         (Format::Raw, Some(key)) if is_terminal => writeln!(out, "{}", visible::line(&key))?,

@@ -1,12 +1,11 @@
 //! `steadfast shard`, and the commands below it.
 
-use super::CommandError;
-use super::cluster::report::Report;
+use super::args::{node_id, shard_id};
 use super::cluster::survey::survey;
+use super::error::CommandError;
 use crate::client::Client;
-use crate::output::Output;
+use crate::output::{Output, report};
 
-/// The long help text.
 pub(super) const HELP: &str = "\
 Inspects shards, transfers leadership, and takes snapshots.
 
@@ -19,60 +18,6 @@ Examples:
 Keys are hashed to shards. Each shard has replicas on several nodes, one of which is the leader.
 Shard 0 holds the cluster map and no keys.";
 
-/// The commands about single shards.
-#[derive(Clone, Debug, clap::Subcommand)]
-pub enum Shard {
-    /// List the shards
-    #[command(long_about = LIST_HELP)]
-    List(List),
-    /// Show the replicas of a shard
-    #[command(long_about = SHOW_HELP)]
-    Show(Show),
-    /// Transfer a shard's leadership to a node
-    #[command(long_about = TRANSFER_LEADER_HELP)]
-    TransferLeader(TransferLeader),
-    /// Snapshot a shard now, so that its log can be compacted
-    #[command(long_about = SNAPSHOT_HELP)]
-    Snapshot(Snapshot),
-}
-
-impl Shard {
-    /// Runs the command.
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        match self {
-            Self::List(command) => command.run(client).await,
-            Self::Show(command) => command.run(client).await,
-            Self::TransferLeader(command) => command.run(client).await,
-            Self::Snapshot(command) => command.run(client).await,
-        }
-    }
-}
-
-/// Asks the nodes about their shards. No shards is no answer: every cluster has some.
-async fn shards(client: &Client) -> Result<Report, CommandError> {
-    let report = survey(client).await?;
-    if report.shards.is_empty() {
-        return Err(CommandError::Unseen { headline: report.headline() });
-    }
-    Ok(report)
-}
-
-/// Reads a shard's number, with or without the `s` that tables print before it.
-fn shard_id(text: &str) -> Result<u32, String> {
-    numbered(text, 's').ok_or_else(|| "a shard is a number, such as 1 or s1".to_owned())
-}
-
-/// Reads a node's number, with or without the `n` that tables print before it.
-pub(in crate::command) fn node_id(text: &str) -> Result<u32, String> {
-    numbered(text, 'n').ok_or_else(|| "a node is a number, such as 2 or n2".to_owned())
-}
-
-fn numbered(text: &str, prefix: char) -> Option<u32> {
-    let digits = text.strip_prefix(prefix).unwrap_or(text);
-    digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
-}
-
-/// The long help text.
 const LIST_HELP: &str = "\
 Lists the shards with their leader, voters and size.
 
@@ -82,18 +27,6 @@ Examples:
 
 Queries each node's local view, so it works with nodes down and without a quorum.";
 
-/// Lists the shards.
-#[derive(Clone, Debug, clap::Args)]
-pub struct List {}
-
-impl List {
-    /// Runs the command.
-    async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        Ok(Output::Shards(shards(client).await?.shards))
-    }
-}
-
-/// The long help text.
 const SHOW_HELP: &str = "\
 Shows the replicas of a shard, as reported by each node.
 
@@ -103,28 +36,6 @@ Examples:
 
 Works with nodes down and without a quorum. Exits with 3 if the shard does not exist.";
 
-/// Shows the replicas of a shard.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Show {
-    /// Shard ID
-    #[arg(value_name = "ID", value_parser = shard_id)]
-    shard: u32,
-}
-
-impl Show {
-    /// Runs the command.
-    async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        let mut report = shards(client).await?;
-        let known = report.shards.iter().map(|shard| format!("s{}", shard.id)).collect();
-        report.shards.retain(|shard| shard.id == self.shard);
-        match report.shards.pop() {
-            Some(shard) => Ok(Output::Shard(shard)),
-            None => Err(CommandError::NoSuchShard { shard: self.shard, known }),
-        }
-    }
-}
-
-/// The long help text.
 const SNAPSHOT_HELP: &str = "\
 Snapshots a shard now, so that its log can be compacted.
 
@@ -134,22 +45,6 @@ Examples:
 
 Nodes also snapshot automatically as their log grows. Returns once the snapshot is durable.";
 
-/// Snapshots a shard.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Snapshot {
-    /// Shard ID
-    #[arg(value_name = "ID", value_parser = shard_id)]
-    shard: u32,
-}
-
-impl Snapshot {
-    /// Runs the command.
-    async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        Ok(Output::Snapshotted(client.snapshot(self.shard).await?))
-    }
-}
-
-/// The long help text.
 const TRANSFER_LEADER_HELP: &str = "\
 Transfers a shard's leadership to a node.
 
@@ -161,36 +56,58 @@ The node must be a voter of the shard, up, and caught up; otherwise nothing chan
 code is 9. No acknowledged write is lost. Leadership may later return to the shard's preferred
 leader.";
 
-/// Makes a node lead a shard.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Shard {
+    /// List the shards
+    #[command(long_about = LIST_HELP)]
+    List,
+    /// Show the replicas of a shard
+    #[command(long_about = SHOW_HELP)]
+    Show(ShardArg),
+    /// Transfer a shard's leadership to a node
+    #[command(long_about = TRANSFER_LEADER_HELP)]
+    TransferLeader {
+        #[command(flatten)]
+        shard: ShardArg,
+        /// ID of the new leader
+        #[arg(long, value_name = "NODE", value_parser = node_id)]
+        to: u32,
+    },
+    /// Snapshot a shard now, so that its log can be compacted
+    #[command(long_about = SNAPSHOT_HELP)]
+    Snapshot(ShardArg),
+}
+
 #[derive(Clone, Debug, clap::Args)]
-pub struct TransferLeader {
+pub struct ShardArg {
     /// Shard ID
     #[arg(value_name = "ID", value_parser = shard_id)]
-    shard: u32,
-
-    /// ID of the new leader
-    #[arg(long, value_name = "NODE", value_parser = node_id)]
-    to: u32,
+    id: u32,
 }
 
-impl TransferLeader {
-    /// Runs the command.
-    async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        Ok(Output::Transferred(client.transfer_leader(self.shard, self.to).await?))
+impl Shard {
+    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+        Ok(match self {
+            Self::List => Output::Shards(shards(client).await?),
+            Self::Show(ShardArg { id }) => {
+                let shards = shards(client).await?;
+                let known = shards.iter().map(|shard| format!("s{}", shard.id)).collect();
+                let shard = shards.into_iter().find(|shard| shard.id == id);
+                Output::Shard(shard.ok_or(CommandError::NoSuchShard { shard: id, known })?)
+            }
+            Self::TransferLeader { shard, to } => {
+                Output::Transferred(client.transfer_leader(shard.id, to).await?)
+            }
+            Self::Snapshot(shard) => Output::Snapshotted(client.snapshot(shard.id).await?),
+        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ids_may_have_the_letter_that_tables_print() {
-        assert_eq!((shard_id("1"), shard_id("s1")), (Ok(1), Ok(1)));
-        assert_eq!((node_id("2"), node_id("n2")), (Ok(2), Ok(2)));
-        for bad in ["", "s", "n1", "ss1", "-1", "+1", "1.0", "0x1", "4294967296", "\u{661}"] {
-            assert!(shard_id(bad).is_err(), "{bad}");
-        }
-        assert!(node_id("s2").is_err());
+/// Asks the nodes about their shards. No shards is no answer: every cluster has some.
+async fn shards(client: &Client) -> Result<Vec<report::Shard>, CommandError> {
+    let report = survey(client).await?;
+    if report.shards.is_empty() {
+        return Err(CommandError::Unseen { headline: report.headline() });
     }
+    Ok(report.shards)
 }

@@ -1,7 +1,14 @@
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::time::Duration;
+
 use clap::Parser;
 
+use super::args::{etag, key_bytes};
 use super::*;
 use crate::api::problem::{Outcome, Problem, Retry};
+use crate::client::{ClientError, ENDPOINTS_DEFAULT};
+use crate::output::style::Format;
 
 #[derive(Debug, clap::Parser)]
 struct Typed {

@@ -14,7 +14,7 @@ use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, ValueHint};
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 
-use super::Globals;
+use super::globals::Globals;
 
 /// The argument that makes a tool describe itself as JSON.
 pub const DESCRIBE: &str = "--describe";
@@ -82,7 +82,8 @@ impl<C: clap::Subcommand> Line<C> {
             println!("{}", description.expect("it becomes JSON"));
             std::process::exit(0);
         }
-        let matches = hide_global_options(without_empty_variables(command.clone())).try_get_matches();
+        let matches =
+            hide_global_options(without_empty_variables(command.clone())).try_get_matches();
         let matches = matches.unwrap_or_else(|error| {
             let words_alone = hide_global_options(command.mut_args(|arg| arg.env(None::<&str>)));
             let mut error = as_typed(error, words_alone);

@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-use super::{CommandError, text};
+use super::error::CommandError;
+use super::text;
 use crate::api::users::{RoleRequest, TokenRequest, UserRequest};
 use crate::client::Client;
 use crate::output::Output;
@@ -12,7 +13,6 @@ use crate::output::users::Access;
 /// Maximum bytes that are read of a password's file: more than any password has.
 const PASSWORD_FILE_BYTES_MAX: u64 = 8 << 10;
 
-/// The long help text.
 pub(super) const ROLE_HELP: &str = "\
 Manages roles, which grant access to keys and commands.
 
@@ -23,7 +23,6 @@ Examples:
   steadfast role list
   steadfast role delete reports";
 
-/// The long help text.
 pub(super) const USER_HELP: &str = "\
 Manages users. Changes also apply to open connections.
 
@@ -34,7 +33,6 @@ Examples:
   steadfast user list
   steadfast user delete ada";
 
-/// The long help text.
 pub(super) const TOKEN_HELP: &str = "\
 Creates and revokes tokens, for use with --token-file, as a bearer token, or as a Redis password.
 
@@ -44,7 +42,6 @@ Examples:
   steadfast token revoke web prod
   steadfast user list                                                  shows names and expiry";
 
-/// The commands about roles.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Role {
     /// List roles
@@ -82,7 +79,6 @@ pub enum Role {
     },
 }
 
-/// The commands about users.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum User {
     /// List users, with their roles and tokens
@@ -114,7 +110,6 @@ pub enum User {
     },
 }
 
-/// The commands about tokens.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Token {
     /// Create a token and print it once
@@ -142,7 +137,6 @@ pub enum Token {
 }
 
 impl Role {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Access(match self {
             Self::List => Access::Roles(client.users().await?),
@@ -162,7 +156,6 @@ impl Role {
 }
 
 impl User {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Access(match self {
             Self::List => Access::Users(client.users().await?),
@@ -186,7 +179,6 @@ impl User {
 }
 
 impl Token {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         Ok(Output::Access(match self {
             Self::Create { user, name, ttl, overlap } => Access::Token(

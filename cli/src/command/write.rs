@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{CommandError, etag, key_bytes, text, ttl};
+use super::args::{etag, key_bytes, ttl};
+use super::error::CommandError;
+use super::text;
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::many::ManyAnswer;
 use crate::api::ops::Op;
@@ -19,7 +21,6 @@ use crate::client::{Client, incr};
 use crate::output::Output;
 use crate::output::data::Data;
 
-/// The long help text.
 pub(super) const PUT_HELP: &str = "\
 Stores a value under a key.
 
@@ -36,7 +37,6 @@ Examples:
 Prints the new version, for use with --if-etag. Exits with 4 if the condition failed, and 7 if the
 outcome is unknown: read the key before retrying.";
 
-/// Stores a value under a key.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Put {
     /// The key: 1 to 1024 arbitrary bytes
@@ -61,7 +61,6 @@ pub struct Put {
 }
 
 impl Put {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let key = key_bytes(self.key)?;
         let value = if stands_alone(std::env::args_os()) {
@@ -69,11 +68,7 @@ impl Put {
         } else {
             read_argument(&self.value, VALUE_BYTES_MAX, "a value")?
         };
-        let condition = match self.if_etag {
-            Some(etag) => Condition::EtagIs(etag),
-            None if self.if_absent => Condition::Absent,
-            None => Condition::Always,
-        };
+        let condition = condition(self.if_etag, self.if_absent);
         let stored = client.put(&key, value, Ttl(self.ttl), &condition).await?;
         Ok(Output::Stored { key, stored })
     }
@@ -97,8 +92,8 @@ pub(super) fn read_argument(
             let path = OsString::from_vec(path.to_vec());
             let name = path.display().to_string();
             let file = File::open(&path).map_err(|error| {
-                usage(
-                    &format!("the file {name} cannot be opened: {error}"),
+                CommandError::usage(
+                    format!("the file {name} cannot be opened: {error}"),
                     "give a file name after @",
                 )
             })?;
@@ -115,8 +110,9 @@ pub(super) fn read_text(
     what: &str,
 ) -> Result<Vec<u8>, CommandError> {
     let bytes = read_argument(argument, bytes_max, what)?;
-    text::decode(&bytes)
-        .map_err(|error| usage(&format!("{what} cannot be read: {error}"), "save it as UTF-8"))
+    text::decode(&bytes).map_err(|error| {
+        CommandError::usage(format!("{what} cannot be read: {error}"), "save it as UTF-8")
+    })
 }
 
 /// Reads all of `source`, unless that is more than there can be.
@@ -128,22 +124,20 @@ fn read_bounded(
 ) -> Result<Bytes, CommandError> {
     let mut bytes = Vec::new();
     let bound = bytes_max as u64 + 1;
-    source
-        .take(bound)
-        .read_to_end(&mut bytes)
-        .map_err(|error| usage(&format!("{name} cannot be read: {error}"), "check the file"))?;
+    source.take(bound).read_to_end(&mut bytes).map_err(|error| {
+        CommandError::usage(format!("{name} cannot be read: {error}"), "check the file")
+    })?;
     if bytes_max < bytes.len() {
         let what = format!("{name} exceeds the limit of {bytes_max} bytes for {what}");
-        return Err(usage(&what, "split it"));
+        return Err(CommandError::usage(what, "split it"));
     }
     Ok(bytes.into())
 }
 
-fn usage(what: &str, advice: &str) -> CommandError {
-    CommandError::Usage { what: what.to_owned(), advice: advice.to_owned() }
+fn condition(if_etag: Option<String>, if_absent: bool) -> Condition {
+    if_etag.map_or(if if_absent { Condition::Absent } else { Condition::Always }, Condition::EtagIs)
 }
 
-/// The long help text.
 pub(super) const DEL_HELP: &str = "\
 Deletes keys.
 
@@ -156,7 +150,6 @@ Examples:
 Deleting a missing key is reported, but exits with 0. With --prefix, it prints the number of keys
 deleted, and exits with 7 if it fails partway: the same command then deletes the rest.";
 
-/// Deletes keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Del {
     /// The keys, each 1 to 1024 arbitrary bytes
@@ -173,7 +166,6 @@ pub struct Del {
 }
 
 impl Del {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         if self.prefix {
             return delete_prefix(client, &self.keys).await;
@@ -181,17 +173,17 @@ impl Del {
         let mut keys = self.keys.into_iter().map(key_bytes).collect::<Result<Vec<_>, _>>()?;
         if 1 < keys.len() {
             if self.if_etag.is_some() {
-                return Err(CommandError::Usage {
-                    what: "--if-etag applies to one key, but several were given".to_owned(),
-                    advice: "give one key".to_owned(),
-                });
+                return Err(CommandError::usage(
+                    "--if-etag applies to one key, but several were given",
+                    "give one key",
+                ));
             }
             let ops = keys.iter().map(|key| Op::delete(key)).collect();
             let ManyAnswer { results } = client.batch(ops).await?;
             return Ok(Output::Data(Data::Batched { keys, results }));
         }
         let key = keys.remove(0);
-        let condition = self.if_etag.map_or(Condition::Always, Condition::EtagIs);
+        let condition = condition(self.if_etag, false);
         let deleted = client.delete(&key, &condition).await?;
         Ok(Output::Deleted { key, deleted })
     }
@@ -200,12 +192,15 @@ impl Del {
 /// Deletes all keys that begin with the only argument, in as many requests as that takes.
 async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<Output, CommandError> {
     let [prefix] = arguments else {
-        return Err(usage("--prefix takes one prefix", "quote it if it contains spaces"));
+        return Err(CommandError::usage(
+            "--prefix takes one prefix",
+            "quote it if it contains spaces",
+        ));
     };
     if prefix.is_empty() {
         let advice =
             "give a prefix, such as cart/; to delete all keys, use FLUSHALL on the Redis port";
-        return Err(usage("the prefix is empty", advice));
+        return Err(CommandError::usage("the prefix is empty", advice));
     }
     let mut deleted = 0;
     loop {
@@ -221,7 +216,6 @@ async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<Output
     }
 }
 
-/// The long help text.
 pub(super) const INCR_HELP: &str = "\
 Increments a counter and prints the new value. A missing key counts as 0.
 
@@ -235,7 +229,6 @@ Counters are stored as decimal strings, so get and put work on them. Exits with 
 not an integer or the result is out of bounds, and 7 if the outcome is unknown: a retry could then
 increment twice.";
 
-/// Adds to the number under a key.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Incr {
     /// The key: 1 to 1024 arbitrary bytes
@@ -281,14 +274,9 @@ pub struct Incr {
 }
 
 impl Incr {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
         let key = key_bytes(self.key)?;
-        let condition = match self.if_etag {
-            Some(etag) => Condition::EtagIs(etag),
-            None if self.if_absent => Condition::Absent,
-            None => Condition::Always,
-        };
+        let condition = condition(self.if_etag, self.if_absent);
         let Self { by, initial, min, max, ttl, renew_ttl, .. } = self;
         let step = incr::Incr { by, initial, min, max, ttl, renew_ttl };
         let counted = client.incr(&key, &step, &condition).await?;
@@ -304,7 +292,6 @@ fn number(text: &str) -> Result<i64, String> {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

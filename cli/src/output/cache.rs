@@ -5,26 +5,22 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::style::Style;
-use super::tables::fitted;
+use super::table::fitted;
 use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
 use crate::api::duration::format_ms;
 use crate::api::namespace::{NamespaceStats, NamespacesView};
 
-/// Bytes of a MiB.
 const MIB: f64 = (1 << 20) as f64;
 
 /// Cache statistics of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct CacheReport {
-    /// The eviction policy.
     pub policy: String,
     /// The part of all reads that found something. `None`: nobody has read.
     pub hit_ratio: Option<f64>,
     /// Reads that found something, since the nodes started.
     pub hits: u64,
-    /// Those that found nothing.
     pub misses: u64,
-    /// How many keys there are.
     pub keys: u64,
     /// What they count for, once.
     pub bytes: u64,
@@ -32,9 +28,7 @@ pub struct CacheReport {
     pub fullest: Option<f64>,
     /// Keys evicted since the nodes started.
     pub evicted: u64,
-    /// Keys expired.
     pub expired: u64,
-    /// The counts of each namespace, by name.
     pub namespaces: BTreeMap<String, NamespaceStats>,
     /// Nodes that did not answer, and why: what they know is missing here.
     pub silent: Vec<String>,
@@ -51,7 +45,7 @@ pub struct TopReport {
 
 impl CacheReport {
     /// Sums up what the nodes say.
-    pub fn of(views: &[CacheView], silent: Vec<String>) -> Self {
+    pub(crate) fn of(views: &[CacheView], silent: Vec<String>) -> Self {
         let sum = |of: fn(&CacheView) -> u64| views.iter().map(of).sum::<u64>();
         let (hits, misses) = (sum(|it| it.hits), sum(|it| it.misses));
         let full = |it: &CacheView| Some(it.memory_bytes as f64 / it.memory_bytes_max? as f64);
@@ -79,7 +73,6 @@ impl CacheReport {
         }
     }
 
-    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         let percent = |part: f64| format!("{:.1} %", part * 100.0);
         let ratio = self.hit_ratio.map_or("no reads yet".to_owned(), |ratio| {
@@ -113,7 +106,7 @@ impl CacheReport {
 
 impl TopReport {
     /// Brings together what the nodes say.
-    pub fn of(tops: Vec<TopKeys>, rank: Rank, count: usize, silent: Vec<String>) -> Self {
+    pub(crate) fn of(tops: Vec<TopKeys>, rank: Rank, count: usize, silent: Vec<String>) -> Self {
         let mut keys: Vec<_> = tops.into_iter().flat_map(|top| top.keys).collect();
         keys.sort_by_key(|key| match rank {
             Rank::Bytes => std::cmp::Reverse((key.bytes, u64::from(key.uses))),
@@ -123,7 +116,6 @@ impl TopReport {
         Self { keys, silent }
     }
 
-    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         let row = |it: &TopKey| {
             let key = it.key.clone().or_else(|| it.key64.as_ref().map(|it| format!("key64:{it}")));
@@ -145,7 +137,6 @@ pub(super) fn missing(silent: &[String]) -> Option<String> {
     (!silent.is_empty()).then(|| format!("no response from {}", silent.join(", ")))
 }
 
-/// Returns them for people.
 pub(super) fn namespace_table(view: &NamespacesView, style: Style) -> String {
     if view.namespaces.is_empty() {
         return "no namespaces".to_owned();

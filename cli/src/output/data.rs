@@ -3,12 +3,13 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::json::{json_facts, put_bytes};
+use super::skipped::SkippedKeys;
 use super::style::Style;
-use super::{json_facts, put_bytes, tables, visible};
-use crate::api::KEY_BYTES_MAX;
+use super::table::fitted;
+use super::visible;
 use crate::api::bulk::ImportAnswer;
 use crate::api::command::Word;
 use crate::api::duration::format_ms;
@@ -25,51 +26,16 @@ use crate::exit::Exit;
 /// The result of a command about keys.
 #[derive(Clone, Debug)]
 pub enum Data {
-    /// A number was counted.
-    Counted {
-        /// Under which key.
-        key: Vec<u8>,
-        /// The sum.
-        counted: Counted,
-    },
-    /// A transaction was executed.
+    Counted { key: Vec<u8>, counted: Counted },
     Transacted(Transacted),
-    /// Many keys were read.
-    Many {
-        /// Which ones.
-        keys: Vec<Vec<u8>>,
-        /// The result of each.
-        answer: ManyAnswer,
-    },
-    /// Many operations were executed.
-    Batched {
-        /// The key of each.
-        keys: Vec<Vec<u8>>,
-        /// The result of each.
-        results: Vec<Item>,
-    },
-    /// An operation was executed.
+    Many { keys: Vec<Vec<u8>>, answer: ManyAnswer },
+    Batched { keys: Vec<Vec<u8>>, results: Vec<Item> },
     Commanded(Commanded),
-    /// Keys were deleted by prefix.
     PrefixDeleted(DeletePrefixAnswer),
-    /// Keys were exported.
-    Exported {
-        /// How many.
-        keys: u64,
-        /// Where to; `None`: to standard output.
-        file: Option<PathBuf>,
-        /// How old what it began with was at most, where it was stale.
-        staleness_ms: Option<u64>,
-    },
-    /// Keys were imported, and others left out.
+    // Without a file, the lines went to standard output.
+    Exported { keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64> },
     Imported(ImportAnswer, SkippedKeys),
-    /// Keys were listed.
-    Listed {
-        /// The keys, and where there are more.
-        answer: ListAnswer,
-        /// Whether their values were wanted.
-        values: bool,
-    },
+    Listed { answer: ListAnswer, values: bool },
 }
 
 impl Data {
@@ -140,7 +106,7 @@ impl Data {
                 let row =
                     |(key, item): (&Vec<u8>, &Item)| vec![visible::line(key), item_line(item)];
                 let rows = keys.iter().zip(&answer.results).map(row).collect();
-                writeln!(out, "{}", tables::fitted(&["KEY", "VALUE"], rows, &[], style))
+                writeln!(out, "{}", fitted(&["KEY", "VALUE"], rows, &[], style))
             }
             Self::Batched { keys, results } => {
                 let row = |(key, item): (&Vec<u8>, &Item)| {
@@ -155,7 +121,7 @@ impl Data {
                     vec![visible::line(key), came]
                 };
                 let rows = keys.iter().zip(results).map(row).collect();
-                writeln!(out, "{}", tables::fitted(&["KEY", "RESULT"], rows, &[], style))
+                writeln!(out, "{}", fitted(&["KEY", "RESULT"], rows, &[], style))
             }
             Self::Commanded(done) => words(&done.result).iter().try_for_each(|word| {
                 match word {
@@ -313,7 +279,7 @@ fn text_or_base64(text: Option<&String>, base64: Option<&String>) -> String {
 }
 
 /// Returns the bytes that an answer has as text or as base64url. None stand for nothing.
-fn bytes_of(text: Option<&String>, base64: Option<&String>) -> Vec<u8> {
+pub(crate) fn bytes_of(text: Option<&String>, base64: Option<&String>) -> Vec<u8> {
     match (text, base64) {
         (Some(text), _) => text.clone().into_bytes(),
         (None, base64) => base64.and_then(|it| from_key64(it.as_bytes())).unwrap_or_default(),
@@ -379,112 +345,5 @@ fn write_list(
         None => text_or_base64(item.value.as_ref(), item.value64.as_ref()),
     };
     let rows = items.map(|item| vec![key(item), value(item)]).collect();
-    writeln!(out, "{}", tables::fitted(&["KEY", "VALUE"], rows, &[], style))
-}
-
-/// Maximum names that are kept for one reason.
-const NAMES_MAX: usize = 1_000;
-/// How much is kept of a name that no key can have here.
-const LONG_NAME_BYTES: usize = 64;
-/// Maximum names that are printed.
-const NAMES_SHOWN: usize = 10;
-/// Maximum reasons. What is beyond counts for the last one.
-const REASONS_MAX: usize = 30;
-
-/// What was left out, by reason.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct SkippedKeys(Vec<Reason>);
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Reason {
-    /// The reason, as it follows "keys", such as "of type hash".
-    why: String,
-    keys: u64,
-    /// The first of them, as a terminal may show them.
-    names: Vec<String>,
-}
-
-impl SkippedKeys {
-    /// Whether everything was taken.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Counts a key. `why` follows "keys" in the message.
-    pub fn add(&mut self, why: &str, key: &[u8]) {
-        let reason = self.reason(why);
-        reason.keys += 1;
-        if reason.names.len() < NAMES_MAX {
-            let is_long = KEY_BYTES_MAX < key.len();
-            let (name, cut) = if is_long { (&key[..LONG_NAME_BYTES], "...") } else { (key, "") };
-            reason.names.push(visible::line(name) + cut);
-        }
-    }
-
-    /// Counts keys whose names are not known.
-    pub fn add_unnamed(&mut self, why: &str, keys: u64) {
-        self.reason(why).keys += keys;
-    }
-
-    fn reason(&mut self, why: &str) -> &mut Reason {
-        let known = self.0.iter().position(|reason| reason.why == why);
-        let at = known.unwrap_or_else(|| {
-            if self.0.len() == REASONS_MAX {
-                return REASONS_MAX - 1;
-            }
-            let is_last = self.0.len() == REASONS_MAX - 1;
-            let why = if is_last { "for other reasons" } else { why }.to_owned();
-            self.0.push(Reason { why, keys: 0, names: Vec::new() });
-            self.0.len() - 1
-        });
-        &mut self.0[at]
-    }
-
-    /// Says what was left out, a line for each reason.
-    pub(crate) fn remarks(&self) -> Option<String> {
-        let said = |Reason { why, keys, names }: &Reason| {
-            let noun = if *keys == 1 { "key" } else { "keys" };
-            let said = names[..names.len().min(NAMES_SHOWN)].join(", ");
-            let colon = if said.is_empty() { "" } else { ": " };
-            let more = match keys - names.len().min(NAMES_SHOWN) as u64 {
-                more if 0 < more && !said.is_empty() => format!(" and {more} more"),
-                _ => String::new(),
-            };
-            format!("left out {keys} {noun} {why}{colon}{said}{more}")
-        };
-        let lines: Vec<_> = self.0.iter().map(said).collect();
-        (!lines.is_empty()).then(|| lines.join("\n"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn skipped_keys_are_counted_and_named_within_limits() {
-        let mut left = SkippedKeys::default();
-        assert_eq!((left.is_empty(), left.remarks()), (true, None));
-        left.add("of type hash", b"a\x1b\xff");
-        left.add_unnamed("of database 3", 2);
-        for i in 0..2_000 {
-            left.add("of type list", format!("l{i}").as_bytes());
-        }
-        left.add("with a long name", &[b'k'; 1 << 20]);
-        let said = left.remarks().expect("something is left out");
-        let lines: Vec<_> = said.lines().collect();
-        assert_eq!(lines[0], r"left out 1 key of type hash: a\x1b\xff");
-        assert_eq!(lines[1], "left out 2 keys of database 3");
-        assert!(lines[2].starts_with("left out 2000 keys of type list: l0, l1, "), "{said}");
-        assert!(lines[2].ends_with(", l9 and 1990 more"), "{said}");
-        assert!(lines[3].len() < 110 && lines[3].ends_with("k..."), "{said}");
-        assert_eq!(left.0[2].names.len(), NAMES_MAX);
-
-        (0..100).for_each(|i| left.add(&format!("of type t{i}"), b"k"));
-        assert_eq!(left.0.len(), REASONS_MAX);
-        assert_eq!(left.0.iter().map(|reason| reason.keys).sum::<u64>(), 2_104);
-        let kept = serde_json::to_string(&left).expect("strings and numbers");
-        assert_eq!(serde_json::from_str::<SkippedKeys>(&kept).expect("it was kept"), left);
-    }
+    writeln!(out, "{}", fitted(&["KEY", "VALUE"], rows, &[], style))
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::style::Style;
-use super::tables::{self, size};
+use super::table::{fitted, or_dash};
+use super::units::{size, utc};
 use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, State};
 use crate::client::membership::Change;
 use crate::exit::Exit;
@@ -14,23 +15,10 @@ use crate::exit::Exit;
 /// The result of a command that changes who belongs to the cluster.
 #[derive(Clone, Debug)]
 pub enum Membership {
-    /// What would come of a change.
-    Planned {
-        /// Which one.
-        change: Change,
-        /// What it would do.
-        plan: Plan,
-    },
-    /// There was nothing to start.
+    Planned { change: Change, plan: Plan },
     Already(Already),
-    /// Something was asked for.
-    Asked {
-        /// How far it was when it was last looked at.
-        operation: Operation,
-        /// Whether its end was waited for.
-        waited: bool,
-    },
-    /// Recent operations, oldest first.
+    // `waited`: its end was waited for, so one that still runs has timed out.
+    Asked { operation: Operation, waited: bool },
     History(Vec<Operation>),
 }
 
@@ -139,7 +127,7 @@ fn next(operation: &Operation) -> Option<String> {
 }
 
 /// Says how much of an operation is left, where that is known.
-pub fn remaining(operation: &Operation) -> Option<String> {
+pub(super) fn remaining(operation: &Operation) -> Option<String> {
     let changes = operation.changes_left;
     let bytes = match operation.bytes_left {
         0 => String::new(),
@@ -149,7 +137,7 @@ pub fn remaining(operation: &Operation) -> Option<String> {
 }
 
 /// Returns the confirmation prompt.
-pub fn question(change: &Change) -> String {
+pub(crate) fn question(change: &Change) -> String {
     match change {
         Change::Add { peer } => format!("Add the node at {peer}?"),
         Change::Replace { node, peer } => {
@@ -164,7 +152,7 @@ pub fn question(change: &Change) -> String {
 }
 
 /// Says how an operation stands.
-pub fn sentence(operation: &Operation) -> String {
+pub(crate) fn sentence(operation: &Operation) -> String {
     let name = |node: Option<u32>| node.map_or_else(|| "?".to_owned(), |node| format!("n{node}"));
     let (node, old) = (name(operation.node), name(operation.replaces));
     if let Some(why) = &operation.failed {
@@ -248,7 +236,7 @@ fn write_changes(
     };
     let header = ["SHARD", "VOTERS", "VOTERS THEN", "REACHABLE", "CAN LOSE", "SENDS"];
     let rows = plan.changes.iter().map(row).collect();
-    writeln!(out, "{}", tables::fitted(&header, rows, &["REACHABLE", "CAN LOSE", "SENDS"], style))?;
+    writeln!(out, "{}", fitted(&header, rows, &["REACHABLE", "CAN LOSE", "SENDS"], style))?;
     let bytes = plan.changes.iter().map(|change| change.bytes).sum();
     writeln!(out, "\n{}, {} to send", counted(plan.changes.len(), "change"), size(bytes))
 }
@@ -273,10 +261,10 @@ fn history(operations: &[Operation], style: Style) -> String {
             it.id.to_string(),
             what(it),
             utc(it.begun_ms),
-            tables::or_dash(took),
+            or_dash(took),
             it.changes_made.to_string(),
             it.by.clone(),
-            tables::or_dash(it.reason.clone()),
+            or_dash(it.reason.clone()),
             match (&it.failed, &it.waits_for, it.state) {
                 (Some(why), ..) => format!("failed: {why}"),
                 (None, Some(why), _) => format!("waits: {why}"),
@@ -287,7 +275,7 @@ fn history(operations: &[Operation], style: Style) -> String {
     };
     let header = ["ID", "WHAT", "STARTED (UTC)", "TOOK", "CHANGES", "BY", "REASON", "STATE"];
     let rows = operations.iter().map(row).collect();
-    tables::fitted(&header, rows, &["ID", "TOOK", "CHANGES"], style)
+    fitted(&header, rows, &["ID", "TOOK", "CHANGES"], style)
 }
 
 /// Returns how long an operation took, once it has ended.
@@ -305,38 +293,4 @@ fn lasting(time: Duration) -> String {
 
 fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-/// Writes a time for people: `2026-11-22 00:37:37`.
-pub(super) fn utc(unix_ms: u64) -> String {
-    let (days, second) = (unix_ms / 86_400_000, unix_ms / 1_000 % 86_400);
-    // Years that begin in March have their leap day at the end, and every 400 of them are alike.
-    let day = days + 719_468;
-    let (era, day) = (day / 146_097, day % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let date = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = if month < 10 { (year, month + 3) } else { (year + 1, month - 9) };
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    format!("{:04}-{month:02}-{date:02} {hour:02}:{minute:02}:{second:02}", era * 400 + year)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_written_as_calendars_have_them() {
-        for (s, text) in [
-            (0, "1970-01-01 00:00:00"),
-            (951_782_399, "2000-02-28 23:59:59"),
-            (951_782_400, "2000-02-29 00:00:00"),
-            (951_868_800, "2000-03-01 00:00:00"),
-            (1_798_761_599, "2026-12-31 23:59:59"),
-            (4_107_542_400, "2100-03-01 00:00:00"),
-        ] {
-            assert_eq!(utc(s * 1_000 + 999), text);
-        }
-    }
 }

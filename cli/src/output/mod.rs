@@ -5,117 +5,68 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::command::cluster::wait::Goal;
+use self::cache::{CacheReport, TopReport};
+use self::data::Data;
+use self::json::{json_facts, put_bytes};
+use self::membership::Membership;
+pub use self::report::{Goal, Report};
+use self::report::{Shard, Verdict};
+use self::stopped::Stopped;
+use self::style::{Format, Style};
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
 use crate::api::duration::format_ms;
-use crate::api::key::{Shown, shown};
 use crate::api::namespace::NamespacesView;
-use crate::client::kv::{Deleted, Facts, Read, Stored};
-use crate::command::cluster::report::{Report, Shard, Verdict};
+use crate::client::kv::{Deleted, Read, Stored};
 use crate::exit::Exit;
 
-pub mod cache;
-pub mod data;
-pub mod membership;
+pub(crate) mod cache;
+mod cluster;
+pub(crate) mod data;
+mod json;
+pub(crate) mod membership;
+pub(crate) mod report;
+pub(crate) mod skipped;
 pub mod stopped;
 pub mod style;
-pub(crate) mod tables;
+mod table;
 mod topology;
-pub mod users;
+pub(crate) mod units;
+pub(crate) mod users;
 pub mod visible;
-
-use cache::{CacheReport, TopReport};
-use data::Data;
-use membership::Membership;
-use stopped::Stopped;
-use style::{Format, Style};
 
 /// The result of a command.
 #[derive(Clone, Debug)]
+#[expect(missing_docs, reason = "the variants are named after the commands")]
 pub enum Output {
-    /// A key was looked up.
-    Read {
-        /// Which one.
-        key: Vec<u8>,
-        /// What was found.
-        read: Read,
-        /// Whether its version is wanted rather than its value.
-        meta: bool,
-    },
-    /// A value was stored.
-    Stored {
-        /// Under which key.
-        key: Vec<u8>,
-        /// Its new version.
-        stored: Stored,
-    },
-    /// A key is gone.
-    Deleted {
-        /// Which one.
-        key: Vec<u8>,
-        /// What became of it.
-        deleted: Deleted,
-    },
-    /// Something else came of keys.
+    // `meta`: the version is wanted rather than the value.
+    Read { key: Vec<u8>, read: Read, meta: bool },
+    Stored { key: Vec<u8>, stored: Stored },
+    Deleted { key: Vec<u8>, deleted: Deleted },
     Data(Data),
-    /// Keys of nodes that do not run were exported.
     Stopped(Stopped),
-    /// The cluster's members change, or would.
     Membership(Membership),
-    /// Who may do what.
     Access(users::Access),
-    /// A cluster was bootstrapped.
-    Founded {
-        /// Which one.
-        answer: InitAnswer,
-        /// How many nodes it has.
-        count: usize,
-    },
-    /// The eviction policy.
+    Founded { answer: InitAnswer, count: usize },
     Eviction(Eviction),
-    /// These are the namespaces.
     Namespaces(NamespacesView),
-    /// Cache statistics.
     Cache(CacheReport),
-    /// Keys that are largest, or used most.
     TopKeys(TopReport),
-    /// The cluster's status.
     Status(Report),
-    /// Who leads and who follows.
     Topology(Report),
-    /// A wait ended.
-    Waited {
-        /// What was waited for.
-        goal: Goal,
-        /// How long.
-        waited: Duration,
-        /// How the cluster was at the end.
-        report: Report,
-    },
-    /// The nodes there are.
+    Waited { goal: Goal, waited: Duration, report: Report },
     Nodes(NodesView),
-    /// The shards there are.
     Shards(Vec<Shard>),
-    /// One of them.
     Shard(Shard),
-    /// A node leads a shard.
     Transferred(TransferAnswer),
-    /// A snapshot was made.
     Snapshotted(SnapshotAnswer),
-    /// The results were printed as they came.
+    // The results were printed as they came.
     Streamed,
-    /// Versions.
-    Version {
-        /// Of this program.
-        program: String,
-        /// Of a node, if one answered.
-        node: Option<String>,
-    },
+    Version { program: String, node: Option<String> },
 }
 
 impl Output {
-    /// Returns the exit code.
-    pub fn exit(&self) -> Exit {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most results are a success")]
+    pub(crate) fn exit(&self) -> Exit {
         match self {
             Self::Read { read, .. } if read.found.is_none() => Exit::NotFound,
             Self::Status(report) if report.verdict != Verdict::Healthy => Exit::Unhealthy,
@@ -124,29 +75,12 @@ impl Output {
             Self::Data(data) => data.exit(),
             Self::Stopped(stopped) => stopped.exit(),
             Self::Membership(membership) => membership.exit(),
-            Self::Read { .. }
-            | Self::Stored { .. }
-            | Self::Deleted { .. }
-            | Self::Founded { .. }
-            | Self::Eviction(_)
-            | Self::Namespaces(_)
-            | Self::Cache(_)
-            | Self::Access(_)
-            | Self::TopKeys(_)
-            | Self::Status(_)
-            | Self::Topology(_)
-            | Self::Waited { .. }
-            | Self::Nodes(_)
-            | Self::Shards(_)
-            | Self::Shard(_)
-            | Self::Transferred(_)
-            | Self::Snapshotted(_)
-            | Self::Streamed
-            | Self::Version { .. } => Exit::Done,
+            _ => Exit::Done,
         }
     }
 
     /// Returns the message for standard error.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most results have none")]
     pub fn remarks(&self) -> Option<String> {
         match self {
             Self::Read { key, read, .. } if read.found.is_none() => {
@@ -178,19 +112,7 @@ impl Output {
             Self::Access(access) => access.remarks(),
             Self::Stopped(stopped) => stopped.remarks(),
             Self::Membership(membership) => membership.remarks(),
-            Self::Read { .. }
-            | Self::Eviction(_)
-            | Self::Namespaces(_)
-            | Self::Stored { .. }
-            | Self::Deleted { .. }
-            | Self::Status(_)
-            | Self::Topology(_)
-            | Self::Shards(_)
-            | Self::Shard(_)
-            | Self::Transferred(_)
-            | Self::Snapshotted(_)
-            | Self::Streamed
-            | Self::Version { .. } => None,
+            _ => None,
         }
     }
 
@@ -215,7 +137,7 @@ impl Output {
             Self::Read { read: Read { found: None, .. }, meta: false, .. } | Self::Streamed => {
                 Ok(())
             }
-            Self::Read { read, meta: true, .. } => writeln!(out, "{}", tables::meta(read)),
+            Self::Read { read, meta: true, .. } => writeln!(out, "{}", table::meta(read)),
             Self::Read { read: Read { found: Some(found), .. }, .. } if style.terminal => {
                 let text = visible::text(&found.value);
                 writeln!(out, "{}", text.strip_suffix('\n').unwrap_or(&text))
@@ -238,12 +160,12 @@ impl Output {
             Self::Namespaces(view) => writeln!(out, "{}", cache::namespace_table(view, style)),
             Self::Cache(report) => writeln!(out, "{}", report.table(style)),
             Self::TopKeys(report) => writeln!(out, "{}", report.table(style)),
-            Self::Status(report) => tables::status(report, style, out),
+            Self::Status(report) => cluster::status(report, style, out),
             Self::Topology(report) => topology::write(report, style, out),
-            Self::Waited { report, .. } => tables::headline(report, style, out),
-            Self::Nodes(view) => writeln!(out, "{}", tables::node_list(view, style)),
-            Self::Shards(shards) => writeln!(out, "{}", tables::shards(shards, style)),
-            Self::Shard(shard) => tables::shard(shard, style, out),
+            Self::Waited { report, .. } => cluster::headline(report, style, out),
+            Self::Nodes(view) => writeln!(out, "{}", cluster::node_list(view, style)),
+            Self::Shards(shards) => writeln!(out, "{}", cluster::shards(shards, style)),
+            Self::Shard(shard) => cluster::shard(shard, style, out),
             Self::Transferred(answer) => {
                 writeln!(out, "shard s{} is led by n{}", answer.shard, answer.leader)
             }
@@ -282,8 +204,8 @@ impl Output {
             Self::Status(report) | Self::Topology(report) | Self::Waited { report, .. } => {
                 report.headline().into_bytes()
             }
-            Self::Nodes(view) => tables::ids(view.nodes.iter().map(|node| node.view.id)),
-            Self::Shards(shards) => tables::ids(shards.iter().map(|shard| shard.id)),
+            Self::Nodes(view) => table::ids(view.nodes.iter().map(|node| node.view.id)),
+            Self::Shards(shards) => table::ids(shards.iter().map(|shard| shard.id)),
             Self::Shard(Shard { leader, .. }) => {
                 leader.map(|node| node.to_string()).unwrap_or_default().into_bytes()
             }
@@ -369,29 +291,6 @@ fn json_read(key: &[u8], read: &Read, meta: bool) -> Value {
         }
     }
     object
-}
-
-/// Revisions are strings: JSON readers lose digits of large numbers.
-fn json_facts(facts: &Facts) -> Value {
-    json!({
-        "shard": facts.shard,
-        "node": facts.node,
-        "leader": facts.leader,
-        "term": facts.term,
-        "applied": facts.applied.to_string(),
-        "log_time_ms": facts.log_time_ms,
-        "consistency": facts.consistency,
-        "staleness_ms": facts.staleness_ms,
-        "map_epoch": facts.map_epoch.to_string(),
-    })
-}
-
-/// Adds bytes under `name`, or as base64url under `name` and 64 where they are not UTF-8.
-fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
-    match shown(bytes) {
-        Shown::Text(text) => object[name] = json!(text),
-        Shown::Base64(text) => object[format!("{name}64")] = json!(text),
-    }
 }
 
 #[cfg(test)]

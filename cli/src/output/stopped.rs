@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::membership::utc;
 use super::style::Style;
-use super::tables::fitted;
+use super::table::fitted;
+use super::units::utc;
 use crate::exit::Exit;
 
 /// Keys from data directories.

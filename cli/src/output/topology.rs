@@ -11,10 +11,11 @@
 
 use std::io::{self, Write};
 
+use super::cluster::headline;
+use super::report::{Node, Report, Shard};
 use super::style::Style;
-use super::tables;
+use super::units::age;
 use crate::api::cluster::Role;
-use crate::command::cluster::report::{Node, Report, Shard};
 
 /// The width if the terminal does not report one.
 const WIDTH_DEFAULT: usize = 80;
@@ -105,7 +106,7 @@ impl Mark {
 
 /// Prints the verdict, the drawing and what its signs mean.
 pub(super) fn write(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
-    tables::headline(report, style, out)?;
+    headline(report, style, out)?;
     if report.shards.is_empty() {
         return Ok(());
     }
@@ -161,15 +162,4 @@ fn drawn(mark: Mark, cell: usize, style: Style) -> String {
         Mark::Follower | Mark::Candidate | Mark::Learner | Mark::Absent => "",
     };
     format!("{}{blanks}", style.paint(colour, &sign))
-}
-
-/// Formats the age of a node's report.
-pub(super) fn age(age_ms: Option<u64>) -> String {
-    match age_ms {
-        None => "never".to_owned(),
-        Some(0) => "now".to_owned(),
-        Some(ms @ ..1_000) => format!("{ms} ms ago"),
-        Some(ms @ ..600_000) => format!("{} s ago", ms / 1_000),
-        Some(ms) => format!("{} min ago", ms / 60_000),
-    }
 }

@@ -3,24 +3,19 @@
 use serde_json::{Value, json};
 
 use super::style::Style;
-use super::tables::fitted;
+use super::table::fitted;
 use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 
 /// The result of a command about who may do what.
 #[derive(Clone, Debug)]
 pub enum Access {
-    /// These users.
     Users(UsersView),
-    /// These roles.
     Roles(UsersView),
-    /// A token was made.
     Token(NewToken),
-    /// A user, role or token is gone.
     Deleted,
 }
 
 impl Access {
-    /// Returns the message for standard error.
     pub(super) fn remarks(&self) -> Option<String> {
         let said = match self {
             Self::Users(view) | Self::Roles(view) if !view.login_required => {
@@ -33,7 +28,6 @@ impl Access {
         Some(said.to_owned())
     }
 
-    /// Renders it as a table.
     pub(super) fn table(&self, style: Style) -> String {
         match self {
             Self::Users(view) => {
@@ -59,7 +53,6 @@ impl Access {
         }
     }
 
-    /// Returns it for programs.
     pub(super) fn json(&self) -> Value {
         match self {
             Self::Users(view) => json!({ "users": view.users }),

@@ -10,13 +10,13 @@ pub fn line(bytes: &[u8]) -> String {
 }
 
 /// The same, keeping newlines and tabs.
-pub fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     escape(bytes, |c, next| matches!(c, '\n' | '\t') || (c == '\r' && next == Some('\n')))
 }
 
 /// Writes lines of JSON. For a terminal it also escapes the controls that JSON allows in strings.
 #[derive(Debug)]
-pub struct JsonLines<W> {
+pub(crate) struct JsonLines<W> {
     out: W,
     is_terminal: bool,
     /// The start of a line, which may end within a character.
@@ -25,14 +25,14 @@ pub struct JsonLines<W> {
 
 impl<W> JsonLines<W> {
     /// Wraps `out`.
-    pub fn new(out: W, is_terminal: bool) -> Self {
+    pub(crate) fn new(out: W, is_terminal: bool) -> Self {
         Self { out, is_terminal, line: Vec::new() }
     }
 }
 
 impl JsonLines<io::Stdout> {
     /// Wraps standard output.
-    pub fn stdout() -> Self {
+    pub(crate) fn stdout() -> Self {
         Self::new(io::stdout(), io::stdout().is_terminal())
     }
 }

@@ -61,5 +61,8 @@ fn damaged_values_are_accepted_and_refused_as_before() {
         }
     }
     let accepted = item_counts.iter().filter(|count| **count != 0).count();
-    assert_eq!((accepted, Crc::<u32>::new(&CRC_32_ISCSI).checksum(&item_counts)), (21_059, 2_616_453_550));
+    assert_eq!(
+        (accepted, Crc::<u32>::new(&CRC_32_ISCSI).checksum(&item_counts)),
+        (21_059, 2_616_453_550)
+    );
 }

@@ -1,27 +1,23 @@
-//! `steadfast cluster` and its subcommands, and `steadfast version`
+//! `steadfast cluster` and its subcommands
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use self::report::Verdict;
 use self::survey::survey;
-use super::node::follow;
-use super::{CommandError, say};
+use super::change::follow;
+use super::error::CommandError;
+use super::stderr::say;
 use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
 use crate::api::membership::State;
-use crate::client::{Client, ClientError};
+use crate::client::Client;
 use crate::output::Output;
 use crate::output::membership::Membership;
+use crate::output::report::Verdict;
 
-pub mod report;
 pub mod survey;
-pub mod wait;
+mod wait;
 
-#[cfg(test)]
-mod tests;
-
-/// The long help text.
 pub(super) const HELP: &str = "\
 Bootstraps or inspects a cluster.
 
@@ -43,36 +39,38 @@ pub enum Cluster {
     Init(Init),
     /// Show cluster health, running operations, nodes and shards
     #[command(long_about = STATUS_HELP)]
-    Status(Status),
+    Status,
     /// Show the leader and followers of each shard
     #[command(long_about = TOPOLOGY_HELP)]
-    Topology(Topology),
+    Topology,
     /// Show administrative operations and their progress, or wait for them
     #[command(long_about = HISTORY_HELP)]
     History(History),
     /// Show or set the eviction policy
     #[command(long_about = EVICTION_HELP)]
-    Eviction(Eviction),
+    Eviction {
+        /// The policy to set
+        #[arg(value_parser = POLICIES)]
+        policy: Option<String>,
+    },
     /// Wait until the cluster is healthy, or every shard has a leader
     #[command(long_about = wait::HELP)]
     Wait(wait::Wait),
 }
 
 impl Cluster {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         match self {
             Self::Init(command) => command.run(client, quiet).await,
-            Self::Status(command) => Ok(command.run(client).await?),
-            Self::Topology(command) => Ok(command.run(client).await?),
+            Self::Status => status(client).await,
+            Self::Topology => Ok(Output::Topology(survey(client).await?)),
             Self::History(command) => command.run(client, quiet).await,
-            Self::Eviction(command) => command.run(client, quiet).await,
+            Self::Eviction { policy } => eviction(client, policy, quiet).await,
             Self::Wait(command) => Ok(command.run(client).await?),
         }
     }
 }
 
-/// The long help text.
 const EVICTION_HELP: &str = "\
 Shows or sets the cluster-wide eviction policy, which applies when data reaches memory_max. Changes
 take effect immediately.
@@ -87,30 +85,19 @@ closest to expiry. The volatile policies evict only keys with a TTL.
 
 Nothing is evicted unless the nodes have a limit: see --memory-limit in `steadfast start --help`.";
 
-/// Shows or changes which keys go.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Eviction {
-    /// The policy to set
-    #[arg(value_parser = POLICIES)]
+async fn eviction(
+    client: &Client,
     policy: Option<String>,
-}
-
-impl Eviction {
-    /// Runs the command.
-    pub(in crate::command) async fn run(
-        self,
-        client: &Client,
-        quiet: bool,
-    ) -> Result<Output, CommandError> {
-        let eviction = match self.policy {
-            Some(policy) => client.set_eviction(&policy).await?,
-            None => client.eviction().await?,
-        };
-        if !quiet {
-            warn_of_limits(client).await;
-        }
-        Ok(Output::Eviction(eviction))
+    quiet: bool,
+) -> Result<Output, CommandError> {
+    let eviction = match policy {
+        Some(policy) => client.set_eviction(&policy).await?,
+        None => client.eviction().await?,
+    };
+    if !quiet {
+        warn_of_limits(client).await;
     }
+    Ok(Output::Eviction(eviction))
 }
 
 /// Prints the warnings about memory limits that do not suit the eviction policy.
@@ -122,7 +109,6 @@ async fn warn_of_limits(client: &Client) {
     warnings.iter().filter(is_of_limits).for_each(|warning| say(&warning.to_string()));
 }
 
-/// The long help text.
 const HISTORY_HELP: &str = "\
 Shows administrative operations, oldest first, with their origin, time, reason and progress.
 
@@ -149,12 +135,7 @@ pub struct History {
 }
 
 impl History {
-    /// Runs the command.
-    pub(in crate::command) async fn run(
-        self,
-        client: &Client,
-        quiet: bool,
-    ) -> Result<Output, CommandError> {
+    async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         let Some(id) = self.operation else {
             let mut operations = client.operations().await?;
             while let Some(at) = operations.iter().position(|it| it.state == State::Running)
@@ -178,7 +159,6 @@ impl History {
     }
 }
 
-/// The long help text.
 const INIT_HELP: &str = "\
 Bootstraps a cluster from running, uninitialised nodes.
 
@@ -214,26 +194,17 @@ pub struct Init {
 }
 
 impl Init {
-    /// Runs the command.
-    pub(in crate::command) async fn run(
-        self,
-        client: &Client,
-        quiet: bool,
-    ) -> Result<Output, CommandError> {
-        let Self { nodes, shards, replicas, eviction } = self;
+    async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
+        let Self { nodes, shards, replicas, eviction: policy } = self;
         let count = nodes.len();
         let answer = client.init(&InitRequest { nodes, shards, replicas }).await?;
-        if let Some(policy) = eviction {
-            client.set_eviction(&policy).await?;
-            if !quiet {
-                warn_of_limits(client).await;
-            }
+        if policy.is_some() {
+            eviction(client, policy, quiet).await?;
         }
         Ok(Output::Founded { answer, count })
     }
 }
 
-/// The long help text.
 const STATUS_HELP: &str = "\
 Shows a one-line health summary; then warnings, running operations, drains and pauses; then nodes and
 shards.
@@ -249,32 +220,23 @@ cluster is healthy; warnings do not change that.";
 
 /// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
 const HANDOVER_MAX: Duration = Duration::from_millis(500);
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Shows how the cluster is.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Status {}
-
-impl Status {
-    /// Runs the command.
-    pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, ClientError> {
-        let started = Instant::now();
-        let mut report = survey(client).await?;
-        while report.verdict == Verdict::Unavailable && started.elapsed() < HANDOVER_MAX {
-            sleep(POLL_INTERVAL).await;
-            report = survey(client).await?;
-        }
-        if let Some(endpoint) = &report.newest {
-            // Optional: they only add reasons to the report, and older nodes have none.
-            let operations = client.operations_at(endpoint).await.unwrap_or_default();
-            report.add_operations(&operations);
-        }
-        Ok(Output::Status(report))
+async fn status(client: &Client) -> Result<Output, CommandError> {
+    let started = Instant::now();
+    let mut report = survey(client).await?;
+    while report.verdict == Verdict::Unavailable && started.elapsed() < HANDOVER_MAX {
+        sleep(POLL_INTERVAL).await;
+        report = survey(client).await?;
     }
+    if let Some(endpoint) = &report.newest {
+        // Optional: they only add reasons to the report, and older nodes have none.
+        let operations = client.operations_at(endpoint).await.unwrap_or_default();
+        report.add_operations(&operations);
+    }
+    Ok(Output::Status(report))
 }
 
-/// The long help text.
 const TOPOLOGY_HELP: &str = "\
 Shows each replica's role, with a row per node and a column per shard.
 
@@ -285,34 +247,3 @@ Examples:
 A leader is shown only if a quorum has just confirmed it. Works with nodes down and without a
 quorum; an unreachable node shows only the time since its last contact with a peer. Exits with 0 if
 any cluster member responded.";
-
-/// Draws who leads and who follows.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Topology {}
-
-impl Topology {
-    /// Runs the command.
-    pub(in crate::command) async fn run(self, client: &Client) -> Result<Output, ClientError> {
-        Ok(Output::Topology(survey(client).await?))
-    }
-}
-
-/// The long help text.
-pub(super) const VERSION_HELP: &str = "\
-Prints the client version, and a node's if one is reachable.
-
-Examples:
-  steadfast version
-  steadfast version -o json";
-
-/// Prints versions.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Version {}
-
-impl Version {
-    /// Carries it out. That no node answers is no failure: this program has a version anyway.
-    pub(super) async fn run(self, client: &Client) -> Output {
-        let node = client.version().await.map(|node| node.version).ok();
-        Output::Version { program: env!("CARGO_PKG_VERSION").to_owned(), node }
-    }
-}

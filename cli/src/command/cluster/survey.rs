@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::report::{EndpointReport, Report};
 use crate::api::cluster::{ClusterView, ShardsView};
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
+use crate::output::report::{EndpointReport, Report};
 
 /// Maximum nodes to ask. A cluster has no more.
 const NODES_MAX: usize = 100;

@@ -11,7 +11,6 @@ use crate::client::Client;
 
 /// How long a full node may take to evict: it asks the leaders for room once a second.
 const EVICTION_DELAY_MAX: Duration = Duration::from_millis(2_500);
-/// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A node may evict once less than 1/N of its limit is free.
 const FREE_PART: u64 = 32;

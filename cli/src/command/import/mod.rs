@@ -10,17 +10,21 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 
+use self::error::unusable;
 use self::progress::{Progress, ProgressFile};
 use self::redis::server::Server;
 use self::source::{GZIP, Source, unpacked};
-use super::{CommandError, say, text};
+use super::error::CommandError;
+use super::stderr::{progress_bar, say};
+use super::text;
 use crate::api::bulk::{ImportAnswer, Line};
 use crate::client::{Client, ClientError};
 use crate::output::Output;
 use crate::output::data::Data;
 
+mod error;
 mod evictions;
 mod objects;
 mod progress;
@@ -30,7 +34,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-/// The long help text.
 pub(super) const HELP: &str = "\
 Imports the output of `steadfast export`, JSON objects such as {\"key\": \"a\", \"value\": \"1\"},
 or CSV with an optional key,value header. Also imports Redis keys and their TTLs from an RDB file or
@@ -70,7 +73,6 @@ const BAR_OF_BYTES: &str =
 /// Progress bar template for a server.
 const BAR_OF_KEYS: &str = "  [{bar:30}] {human_pos}/{human_len} keys  {per_sec}  {eta}";
 
-/// Imports keys.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Import {
     /// The file to import, or - for standard input
@@ -96,7 +98,6 @@ pub struct Import {
 }
 
 impl Import {
-    /// Runs the command.
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         if let Some(url) = &self.from {
             return self.server(client, url, quiet).await;
@@ -110,7 +111,7 @@ impl Import {
             let pipe = File::open(&path).map_err(|error| unreadable(&path, &error))?;
             return self.once(client, pipe, &path.display().to_string(), quiet).await;
         }
-        let bar = bar(BAR_OF_BYTES, quiet);
+        let bar = progress_bar(BAR_OF_BYTES, quiet);
         let (mut source, file_bytes) = self.open(&path, &bar)?;
         remark(&source, quiet);
         let now = Progress { file_bytes, cluster: cluster(client).await?, ..Progress::default() };
@@ -120,7 +121,7 @@ impl Import {
         while source.read < before && source.next(&mut skipped)? {
             skipped.clear();
         }
-        self.all(client, &mut source, &bar, &keeper).await
+        self.send_all(client, &mut source, &bar, &keeper).await
     }
 
     /// Imports what a Redis server has.
@@ -142,12 +143,12 @@ impl Import {
         let keeper = ProgressFile::new(Path::new(&name), now);
         let Progress { lines, place, .. } = keeper.begin(&server.name, self.resume)?;
         keeper.check()?;
-        let bar = bar(BAR_OF_KEYS, quiet);
+        let bar = progress_bar(BAR_OF_KEYS, quiet);
         bar.set_length(server.keys);
         server.go_on(place.unwrap_or_default(), bar.clone());
         let mut source = Source::of_server(server, lines);
         remark(&source, quiet);
-        self.all(client, &mut source, &bar, &keeper).await
+        self.send_all(client, &mut source, &bar, &keeper).await
     }
 
     /// Imports what can be read only once, such as a pipe.
@@ -161,11 +162,11 @@ impl Import {
         if self.resume {
             let what = format!("{name} cannot be resumed: it can be read only once");
             let advice = "steadfast import FILE --resume".to_owned();
-            return Err(CommandError::Usage { what, advice });
+            return Err(CommandError::usage(what, advice));
         }
         let mut source = Source::new(bytes, name)?;
         remark(&source, quiet);
-        self.all(client, &mut source, &ProgressBar::hidden(), &ProgressFile::none()).await
+        self.send_all(client, &mut source, &ProgressBar::hidden(), &ProgressFile::none()).await
     }
 
     /// Opens a file that can be imported whole, and returns how long it is.
@@ -186,12 +187,12 @@ impl Import {
             if let Some(why) = source.cut().filter(|_| !self.partial) {
                 let advice = "get a new copy, or import from the server with --from; --partial \
                               imports what can be read";
-                return Err(usage(&name, &why, advice));
+                return Err(unusable(&name, &why, advice));
             }
         } else if !self.partial && !has_end(&mut file, file_bytes).map_err(unreadable)? {
             let advice = "export again, with --resume if it was interrupted; --partial imports \
                  what is there";
-            return Err(usage(&name, "it has no end marker, so it may be truncated", advice));
+            return Err(unusable(&name, "it has no end marker, so it may be truncated", advice));
         }
         bar.reset();
         bar.set_prefix("importing ");
@@ -200,22 +201,6 @@ impl Import {
     }
 
     /// Imports what is left of a source.
-    async fn all(
-        &self,
-        client: &Client,
-        source: &mut Source,
-        bar: &ProgressBar,
-        keeper: &ProgressFile,
-    ) -> Result<Output, CommandError> {
-        let before = evictions::warning(client).await;
-        let imported = self.send_all(client, source, bar, keeper).await?;
-        // Also with --quiet: keys that were reported as imported may be gone.
-        if let Some(evicted) = evictions::since(client, before.as_ref()).await {
-            say(&evicted.to_string());
-        }
-        Ok(imported)
-    }
-
     async fn send_all(
         &self,
         client: &Client,
@@ -223,6 +208,7 @@ impl Import {
         bar: &ProgressBar,
         keeper: &ProgressFile,
     ) -> Result<Output, CommandError> {
+        let evicted_before = evictions::warning(client).await;
         let mut all = ImportAnswer { lines: source.read, ..ImportAnswer::default() };
         loop {
             let (first_line, mut part) = (source.read + 1, Vec::new());
@@ -233,7 +219,7 @@ impl Import {
             }
             let is_empty = part.is_empty() && first_line == 1 && source.left().is_empty();
             if is_empty && source.cut().is_none() {
-                return Err(usage(&source.name, "it has no keys", "use a source that has keys"));
+                return Err(unusable(&source.name, "it has no keys", "use a source that has keys"));
             }
             if part.is_empty() {
                 break;
@@ -261,6 +247,10 @@ impl Import {
             });
         }
         keeper.end();
+        // Also with --quiet: keys that were reported as imported may be gone.
+        if let Some(evicted) = evictions::since(client, evicted_before.as_ref()).await {
+            say(&evicted.to_string());
+        }
         Ok(Output::Data(Data::Imported(all, source.left())))
     }
 
@@ -329,26 +319,13 @@ fn last_line(file: File) -> io::Result<Vec<u8>> {
     Ok(last)
 }
 
-/// Returns a progress bar, if on a terminal.
-fn bar(template: &str, quiet: bool) -> ProgressBar {
-    if quiet {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template(template);
-    ProgressBar::new(0).with_style(style.expect("a template that a test shows"))
-}
-
 fn unreadable(path: &Path, error: &io::Error) -> CommandError {
     // What was typed may hold a password.
     if path.to_str().is_some_and(|path| path.starts_with("redis") && path.contains("://")) {
-        return CommandError::Usage {
-            what: "that is a server address, not a file".to_owned(),
-            advice: "steadfast import --from redis://HOST:PORT".to_owned(),
-        };
+        return CommandError::usage(
+            "that is a server address, not a file",
+            "steadfast import --from redis://HOST:PORT",
+        );
     }
-    usage(&path.display().to_string(), &error.to_string(), "name a file")
-}
-
-fn usage(name: &str, why: &str, advice: &str) -> CommandError {
-    CommandError::Usage { what: format!("{name}: {why}"), advice: advice.to_owned() }
+    unusable(&path.display().to_string(), &error.to_string(), "name a file")
 }

@@ -6,7 +6,7 @@ use std::io::{BufRead, Read};
 use serde::de::{Error, IgnoredAny, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::source::{LINE_BYTES_MAX, ParseError};
+use super::error::{LINE_BYTES_MAX, ParseError};
 use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 

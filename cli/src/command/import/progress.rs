@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::error::unusable;
 use super::redis::server::Place;
 use super::source::Source;
-use super::usage;
-use crate::command::CommandError;
+use crate::command::error::CommandError;
 
 /// The checkpoint of an unfinished import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,17 +53,17 @@ impl ProgressFile {
         match kept {
             None if resume => {
                 let why = "it has no interrupted import to resume";
-                Err(usage(name, why, "omit --resume to start from the first key"))
+                Err(unusable(name, why, "omit --resume to start from the first key"))
             }
             None => Ok(self.now.clone()),
             Some(kept) if !resume => {
                 let why = format!("an import of it was interrupted after line {}", kept.lines);
                 let advice =
                     format!("--resume continues from there; to start over, remove {shown}");
-                Err(usage(name, &why, &advice))
+                Err(unusable(name, &why, &advice))
             }
             Some(kept) => match self.differs(&kept) {
-                Some(why) => Err(usage(name, why, &format!("to start over, remove {shown}"))),
+                Some(why) => Err(unusable(name, why, &format!("to start over, remove {shown}"))),
                 None => Ok(kept),
             },
         }
@@ -90,7 +90,7 @@ impl ProgressFile {
         let kept = Progress { lines, place, ..self.now.clone() };
         write(path, &kept).map_err(|error| {
             let advice = "free disk space, then use --resume, which needs this file";
-            usage(&path.display().to_string(), &error.to_string(), advice)
+            unusable(&path.display().to_string(), &error.to_string(), advice)
         })
     }
 
@@ -100,7 +100,7 @@ impl ProgressFile {
         let written = write(path, &self.now).and_then(|()| fs::remove_file(path));
         written.map_err(|error| {
             let advice = "change to a writable directory: the import's progress is saved there";
-            usage(&path.display().to_string(), &error.to_string(), advice)
+            unusable(&path.display().to_string(), &error.to_string(), advice)
         })
     }
 

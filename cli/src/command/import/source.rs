@@ -19,6 +19,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use steadfast_rdb::{SIGNATURE_BYTES, is_rdb};
 
+use super::error::{LINE_BYTES_MAX, ParseError, unusable};
 use super::objects::Objects;
 use super::redis::rdb::RdbSource;
 use super::redis::server::{Place, Server};
@@ -26,12 +27,11 @@ use super::table::Table;
 use crate::api::bulk::{FORMAT, Line, Manifest};
 use crate::api::key::from_key64;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::command::error::CommandError;
 use crate::command::export::{is_key, is_more};
-use crate::command::{CommandError, text};
-use crate::output::data::SkippedKeys;
+use crate::command::text;
+use crate::output::skipped::SkippedKeys;
 
-/// Longest line: more than any key and value take.
-pub(super) const LINE_BYTES_MAX: u64 = 8 << 20;
 /// How much is looked at to tell what a file is.
 const HEAD_BYTES: u64 = 64 << 10;
 /// What gzip begins with.
@@ -65,42 +65,6 @@ enum Form {
     Server(Box<Server>),
 }
 
-/// A parse error and its line.
-#[derive(Debug)]
-pub(super) struct ParseError {
-    line: u64,
-    why: String,
-    fix: String,
-}
-
-impl ParseError {
-    pub(super) fn new(line: u64, why: &str, fix: &str) -> Self {
-        Self { line, why: why.to_owned(), fix: fix.to_owned() }
-    }
-
-    /// Says what is wrong with a key.
-    pub(super) fn of_key(line: u64, why: &str) -> Self {
-        Self::new(line, why, "correct the line and import the file again")
-    }
-
-    /// The error for an unknown text encoding.
-    pub(super) fn not_utf8(line: u64) -> Self {
-        let fix = "save it as UTF-8 (\"CSV UTF-8\" in spreadsheets), or run `iconv -f WINDOWS-1252 \
-                   -t UTF-8 FILE | steadfast import -` with its code page";
-        Self::new(line, "it is not in UTF-8", fix)
-    }
-
-    /// Says what the system said.
-    pub(super) fn unreadable(line: u64, error: &io::Error) -> Self {
-        Self::new(line, &error.to_string(), "check the file")
-    }
-
-    fn of(self, name: &str) -> CommandError {
-        let Self { line, why, fix } = self;
-        CommandError::Usage { what: format!("{name}: line {line}: {why}"), advice: fix }
-    }
-}
-
 impl Source {
     /// Reads the beginning, and tells by it what the file is.
     pub(super) fn new(bytes: impl Read + 'static, name: &str) -> Result<Self, CommandError> {
@@ -117,8 +81,7 @@ impl Source {
         let is_whole = (head.len() as u64) < HEAD_BYTES;
         let text: Text = Box::new(BufReader::new(Cursor::new(head.clone()).chain(text)));
         if let Some((what, advice)) = no_text(&head) {
-            let what = format!("{name}: {what}");
-            return Err(CommandError::Usage { what, advice: advice.to_owned() });
+            return Err(unusable(name, what, advice));
         }
         let form = if is_export(&head) {
             Form::Export(text)

@@ -7,7 +7,7 @@ use std::io::{self, BufRead, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
-use super::source::{LINE_BYTES_MAX, ParseError};
+use super::error::{LINE_BYTES_MAX, ParseError};
 use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 

@@ -38,7 +38,7 @@ fn lines_and_keys_are_counted_and_a_cut_is_noticed() {
     packed.truncate(packed.len() - 999);
     let came = sent(&packed).expect("all before the cut can be read");
     assert!(100_000 < came.len() && came.ends_with("}\n"), "cut after it was packed");
-    let endless = "x".repeat(usize::try_from(source::LINE_BYTES_MAX).expect("8 MiB") + 1);
+    let endless = "x".repeat(usize::try_from(error::LINE_BYTES_MAX).expect("8 MiB") + 1);
     assert!(
         sent(format!("{manifest}{endless}").as_bytes()).is_err_and(|why| why.contains("too long"))
     );
@@ -176,5 +176,7 @@ fn the_end_mark_of_a_file_is_found_behind_a_long_line_too() {
         }
     }
     fs::remove_file(&path).expect("it is ours");
-    [BAR_OF_BYTES, BAR_OF_KEYS].iter().for_each(|template| bar(template, false).finish_and_clear());
+    [BAR_OF_BYTES, BAR_OF_KEYS]
+        .iter()
+        .for_each(|template| progress_bar(template, false).finish_and_clear());
 }

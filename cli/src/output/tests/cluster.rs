@@ -5,7 +5,7 @@ use crate::api::cluster::{
     ClusterView, NodeDetails, NodeState, NodeView, NodesView, Position, Role, ShardView,
     Unreachable,
 };
-use crate::command::cluster::report::EndpointReport;
+use crate::output::report::EndpointReport;
 
 /// What node `node` of three says: shard s is led by node s mod 3 + 1.
 fn view(node: u32, shards: u32) -> ClusterView {

@@ -9,10 +9,11 @@ use crate::api::number::Exact;
 use crate::api::ops::{GetResult, OpResult};
 use crate::client::command::Commanded;
 use crate::client::incr::Counted;
-use crate::client::kv::Found;
+use crate::client::kv::{Facts, Found};
 
 mod cluster;
 mod membership;
+mod report;
 
 const PIPE: Style = Style { terminal: false, colour: false, unicode: false, width: None };
 const TERMINAL: Style = Style { terminal: true, ..PIPE };

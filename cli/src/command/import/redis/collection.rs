@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use steadfast_rdb::{CollectionKind, Delivery, RdbItem, RdbScore, StreamCounters, StreamId, malformed};
+use steadfast_rdb::{
+    CollectionKind, Delivery, RdbItem, RdbScore, StreamCounters, StreamId, malformed,
+};
 
 use super::key::RedisValue;
 use crate::api::bulk::Line;
@@ -62,13 +64,16 @@ impl CollectionLines {
     pub(super) fn add(&mut self, item: RdbItem) -> io::Result<()> {
         match item {
             RdbItem::Element(element) => self.push(&[element], 0),
-            RdbItem::Field { name, value, expires_at_ms } => self.push(&[name, value], expires_at_ms),
+            RdbItem::Field { name, value, expires_at_ms } => {
+                self.push(&[name, value], expires_at_ms)
+            }
             RdbItem::Member { name, score } => self.push(&[name, score_text(score)?], 0),
             RdbItem::StreamEntry { id, fields } => self.push_record(ENTRY, &id, &fields, &[]),
             RdbItem::Counters(counters) => self.counters = Some(counters),
             RdbItem::Group { name, last_id: [ms, sequence], entries_read, pending } => {
                 self.group = self.number(&name);
-                self.unowned = pending.into_iter().map(|delivery| (delivery.id, delivery)).collect();
+                self.unowned =
+                    pending.into_iter().map(|delivery| (delivery.id, delivery)).collect();
                 // All ones means unknown in both formats.
                 let numbers = [self.group, ms, sequence, entries_read.unwrap_or(u64::MAX)];
                 self.push_record(GROUP, &[], &[name], &numbers);

@@ -15,7 +15,7 @@ use reqwest::Url;
 use steadfast_rdb::BoundedString;
 
 use crate::api::VALUE_BYTES_MAX;
-use crate::command::CommandError;
+use crate::command::error::CommandError;
 
 /// How much of a string is read: all of it, if a cluster takes it.
 pub(super) const TEXT_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
@@ -56,7 +56,7 @@ impl Address {
                 let what = "importing from Redis over TLS is not supported".to_owned();
                 let advice =
                     "redis-cli --tls -h HOST --rdb dump.rdb, then steadfast import dump.rdb";
-                Err(CommandError::Usage { what, advice: advice.to_owned() })
+                Err(CommandError::usage(what, advice))
             }
             Some(url) => Self::of(url).ok_or_else(unreadable),
             None => Err(unreadable()),
@@ -103,7 +103,7 @@ fn unreadable() -> CommandError {
     let what = "--from is not a Redis URL".to_owned();
     let advice = "--from redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DATABASE or unix:///PATH; write / and \
                   @ in a password as %2F and %40, or put it into REDISCLI_AUTH";
-    CommandError::Usage { what, advice: advice.to_owned() }
+    CommandError::usage(what, advice)
 }
 
 /// A connection.

@@ -4,7 +4,7 @@ use steadfast_rdb::BoundedString;
 
 use crate::api::bulk::Line;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::output::data::SkippedKeys;
+use crate::output::skipped::SkippedKeys;
 
 #[derive(Debug)]
 pub(super) struct RedisKey {
@@ -43,7 +43,11 @@ impl RedisKey {
     }
 }
 
-fn lines(name: &BoundedString, value: RedisValue, expiry: RedisExpiry) -> Result<Vec<Line>, String> {
+fn lines(
+    name: &BoundedString,
+    value: RedisValue,
+    expiry: RedisExpiry,
+) -> Result<Vec<Line>, String> {
     if name.len == 0 {
         return Err("whose name is empty".to_owned());
     }

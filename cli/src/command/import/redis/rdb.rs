@@ -2,34 +2,36 @@
 
 use std::io::{self, BufReader, ErrorKind, Read};
 
-use steadfast_rdb::{CollectionEncoding, DumpPayload, RdbFile, RdbKey, RdbValue, StringLimits, malformed};
+use steadfast_rdb::{
+    CollectionEncoding, DumpPayload, RdbFile, RdbKey, RdbValue, StringLimits, malformed,
+};
 
 use super::collection::CollectionLines;
 use super::key::{RedisExpiry, RedisKey, RedisValue};
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;
-use crate::output::data::SkippedKeys;
+use crate::output::skipped::SkippedKeys;
 
 const LIMITS: StringLimits =
     StringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: 16 << 20 };
 
 /// The keys of database 0 in a file that Redis saved.
-pub(in crate::command::import) struct RdbSource {
+pub(crate) struct RdbSource {
     file: RdbFile<BufReader<Box<dyn Read>>>,
     has_ended: bool,
-    pub(in crate::command::import) left: SkippedKeys,
+    pub(crate) left: SkippedKeys,
     /// The error that ended it early, if any.
-    pub(in crate::command::import) broken: Option<String>,
+    pub(crate) broken: Option<String>,
 }
 
 impl RdbSource {
-    pub(in crate::command::import) fn new(input: Box<dyn Read>) -> io::Result<Self> {
+    pub(crate) fn new(input: Box<dyn Read>) -> io::Result<Self> {
         let file = RdbFile::open(BufReader::with_capacity(1 << 16, input), LIMITS)?;
         Ok(Self { file, has_ended: false, left: SkippedKeys::default(), broken: None })
     }
 
     /// Returns the lines of the next key that is not left out.
-    pub(in crate::command::import) fn next(&mut self) -> Option<Vec<Line>> {
+    pub(crate) fn next(&mut self) -> Option<Vec<Line>> {
         if self.has_ended {
             return None;
         }
@@ -61,7 +63,9 @@ impl RdbSource {
             let expiry = expires_at_ms.map_or(RedisExpiry::Never, RedisExpiry::UnixMs);
             if database != 0 {
                 self.left.add(&format!("of database {database}"), &name.head);
-            } else if let Some(lines) = (RedisKey { name, value, expiry }).into_lines(&mut self.left) {
+            } else if let Some(lines) =
+                (RedisKey { name, value, expiry }).into_lines(&mut self.left)
+            {
                 return Ok(Some(lines));
             }
         }

@@ -16,8 +16,8 @@ use super::key::{RedisExpiry, RedisKey, RedisValue};
 use super::rdb::dumped_collection;
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
-use crate::command::CommandError;
-use crate::output::data::SkippedKeys;
+use crate::command::error::CommandError;
+use crate::output::skipped::SkippedKeys;
 
 /// What redis-cli takes a password from.
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
@@ -40,15 +40,15 @@ enum Fetch {
 }
 
 /// A live server being scanned.
-pub(in crate::command::import) struct Server {
-    pub(in crate::command::import) name: String,
+pub(crate) struct Server {
+    pub(crate) name: String,
     connection: Connection,
     /// The server's run id: scan order changes with a restart.
     run: String,
     /// Keys of the database, about.
-    pub(in crate::command::import) keys: u64,
+    pub(crate) keys: u64,
     /// Whether it is one of a cluster, and so has but a part of the keys.
-    pub(in crate::command::import) is_of_many: bool,
+    pub(crate) is_of_many: bool,
     /// The command for a key's expiry time, or its TTL on older servers.
     life: &'static [u8],
     bar: ProgressBar,
@@ -65,7 +65,7 @@ pub(in crate::command::import) struct Server {
 
 /// A scan position from which an import can resume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::command::import) struct Place {
+pub(crate) struct Place {
     run: String,
     cursor: String,
     /// What was left out before it.
@@ -74,14 +74,14 @@ pub(in crate::command::import) struct Place {
 
 impl Place {
     /// Whether both positions belong to the same scan order.
-    pub(in crate::command::import) fn is_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_of(&self, other: &Self) -> bool {
         !self.run.is_empty() && self.run == other.run
     }
 }
 
 impl Server {
     /// Connects to the server that was typed.
-    pub(in crate::command::import) fn connect(typed: &str) -> Result<Self, CommandError> {
+    pub(crate) fn connect(typed: &str) -> Result<Self, CommandError> {
         let address = Address::parse(typed)?;
         let failed = |error| failed(&address.name, &error);
         let mut connection = Connection::open(&address).map_err(failed)?;
@@ -121,26 +121,26 @@ impl Server {
     }
 
     /// Returns the position before the first key.
-    pub(in crate::command::import) fn begin(&self) -> Place {
+    pub(crate) fn begin(&self) -> Place {
         let cursor = self.cursor.clone().unwrap_or_default();
         Place { run: self.run.clone(), cursor, left: self.left.clone() }
     }
 
     /// Resumes from a position, showing progress on `bar`.
-    pub(in crate::command::import) fn go_on(&mut self, place: Place, bar: ProgressBar) {
+    pub(crate) fn go_on(&mut self, place: Place, bar: ProgressBar) {
         self.cursor = Some(place.cursor);
         self.left = place.left;
         self.bar = bar;
     }
 
     /// Returns what was left out.
-    pub(in crate::command::import) fn left(&self) -> &SkippedKeys {
+    pub(crate) fn left(&self) -> &SkippedKeys {
         &self.left
     }
 
     /// Returns the position to resume from once everything up to this line is imported, and the
     /// last line before that position.
-    pub(in crate::command::import) fn place(&mut self, lines: u64) -> Option<(u64, Place)> {
+    pub(crate) fn place(&mut self, lines: u64) -> Option<(u64, Place)> {
         while self.pages.get(1).is_some_and(|(before, _)| *before <= lines) {
             self.pages.pop_front();
         }
@@ -148,10 +148,7 @@ impl Server {
     }
 
     /// Returns the lines of the next key that is taken, which come after `lines`.
-    pub(in crate::command::import) fn next(
-        &mut self,
-        lines: u64,
-    ) -> Result<Option<Vec<Line>>, CommandError> {
+    pub(crate) fn next(&mut self, lines: u64) -> Result<Option<Vec<Line>>, CommandError> {
         loop {
             if let Some(entry) = self.entries.pop_front() {
                 self.bar.inc(1);
@@ -324,7 +321,7 @@ fn log_in(connection: &mut Connection, address: &Address) -> Result<(), CommandE
         if let Answer::Refused(said) = answer.map_err(|error| failed(&address.name, &error))? {
             let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE, or set REDISCLI_AUTH";
             let what = format!("{} refuses this: {said}", address.name);
-            return Err(CommandError::Usage { what, advice: advice.to_owned() });
+            return Err(CommandError::usage(what, advice));
         }
     }
     Ok(())
@@ -353,5 +350,5 @@ fn unexpected(command: &str) -> io::Error {
 
 fn failed(name: &str, error: &io::Error) -> CommandError {
     let what = format!("{name}: {error}");
-    CommandError::Usage { what, advice: "check that redis-cli can reach it from here".to_owned() }
+    CommandError::usage(what, "check that redis-cli can reach it from here")
 }

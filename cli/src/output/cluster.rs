@@ -1,19 +1,14 @@
-//! Tables of nodes and shards that fit the terminal's width.
+//! Prints the status of nodes and shards.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
-
+use super::report::{Node, Notice, Report, Shard, Verdict};
 use super::style::Style;
-use super::topology::age;
+use super::table::{fitted, or_dash};
+use super::units::{age, size};
 use super::visible;
 use crate::api::cluster::{NodeDetails, NodeState, NodesView, Role};
-use crate::client::kv::Read;
-use crate::command::cluster::report::{Node, Notice, Report, Shard, Verdict};
-
-/// Fewest columns of a table: the first two and the last.
-const COLUMNS_MIN: usize = 3;
 
 /// Prints the verdict in one line.
 pub(super) fn headline(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
@@ -160,88 +155,6 @@ fn behind(behind: &BTreeMap<u32, u64>) -> String {
     if each.is_empty() { "-".to_owned() } else { each.join(", ") }
 }
 
-/// Returns a table that fits the terminal.
-///
-/// The last column holds the status and is kept. Others are dropped from the right until the table
-/// fits; failing that, cells wrap.
-pub(super) fn fitted(
-    header: &[&str],
-    rows: Vec<Vec<String>>,
-    numbers: &[&str],
-    style: Style,
-) -> String {
-    let mut header = header.to_vec();
-    let mut rows = rows;
-    rows.iter_mut().flatten().for_each(|cell| *cell = visible::line(cell.as_bytes()));
-    loop {
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_header(&header).add_rows(&rows);
-        for (column, name) in table.column_iter_mut().zip(&header) {
-            if numbers.contains(name) {
-                column.set_cell_alignment(CellAlignment::Right);
-            }
-        }
-        let text = table.trim_fmt();
-        let Some(width) = style.width else { return text };
-        if text.lines().all(|line| line.chars().count() <= width) {
-            return text;
-        }
-        if header.len() <= COLUMNS_MIN {
-            table.set_content_arrangement(ContentArrangement::Dynamic);
-            table.set_width(u16::try_from(width).unwrap_or(u16::MAX));
-            return table.trim_fmt();
-        }
-        let gone = header.len() - 2;
-        header.remove(gone);
-        for row in &mut rows {
-            row.remove(gone);
-        }
-    }
-}
-
-/// Returns where an answer comes from, a line each.
-pub(super) fn meta(read: &Read) -> Table {
-    let facts = &read.facts;
-    let mut rows = vec![];
-    if let Some(found) = &read.found {
-        rows.push(("etag", found.etag.clone()));
-        rows.push(("revision", found.revision.to_string()));
-        rows.push(("bytes", found.value.len().to_string()));
-        rows.push((
-            "expires in",
-            found.expires_in_ms.map_or("never".into(), |ms| format!("{ms} ms")),
-        ));
-    }
-    rows.push(("shard", facts.shard.to_string()));
-    rows.push(("answered by", format!("n{}", facts.node)));
-    rows.push(("leader", or_dash(facts.leader.map(|node| format!("n{node}")))));
-    rows.push(("term", facts.term.clone()));
-    rows.push(("applied", facts.applied.to_string()));
-    rows.push(("log time", facts.log_time_ms.to_string()));
-    rows.push(("consistency", facts.consistency.clone()));
-    if let Some(ms) = facts.staleness_ms {
-        rows.push(("at most", format!("{ms} ms old")));
-    }
-    rows.push(("map epoch", facts.map_epoch.to_string()));
-    plain(rows.into_iter().map(|(name, value)| [name.to_owned(), value]).collect())
-}
-
-/// Returns a table without borders and header.
-fn plain(rows: Vec<[String; 2]>) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).add_rows(rows);
-    table
-}
-
-pub(super) fn or_dash(text: Option<String>) -> String {
-    text.unwrap_or_else(|| "-".to_owned())
-}
-
-/// Returns ids, for a script to walk through.
-pub(super) fn ids(ids: impl Iterator<Item = u32>) -> Vec<u8> {
-    ids.map(|id| id.to_string()).collect::<Vec<_>>().join(" ").into_bytes()
-}
-
 const HEADER: [&str; 12] = [
     "NODE",
     "STATE",
@@ -290,8 +203,7 @@ fn node_row(node: &NodeDetails) -> Vec<String> {
     ]
 }
 
-/// Returns the name of a membership phase.
-pub(super) fn phase_name(phase: NodeState, leads_nothing: bool) -> &'static str {
+fn phase_name(phase: NodeState, leads_nothing: bool) -> &'static str {
     match phase {
         NodeState::Draining if leads_nothing => "drained",
         NodeState::Active => "active",
@@ -307,39 +219,5 @@ fn heard(node: &NodeDetails) -> String {
     match &node.view.unreachable {
         Some(unreachable) => format!("{age}; cannot be reached at {}", unreachable.why),
         None => age,
-    }
-}
-
-/// Returns a size to three digits, in the units that settings have.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let (mut unit, mut scale) = (0, 1);
-    while unit + 1 < UNITS.len() && 1_000 <= bytes / scale {
-        unit += 1;
-        scale *= 1_024;
-    }
-    let (whole, tenths) = (bytes / scale, bytes % scale * 10 / scale);
-    let small = 0 < unit && whole < 100;
-    let digits = if small { format!("{whole}.{tenths}") } else { whole.to_string() };
-    format!("{digits}{}", UNITS[unit])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_have_three_digits_at_most() {
-        for (bytes, text) in [
-            (0, "0B"),
-            (999, "999B"),
-            (1_000, "0.9KiB"),
-            (1_536, "1.5KiB"),
-            (123_456_789, "117MiB"),
-            (85_899_345_920, "80.0GiB"),
-            (u64::MAX, "16777215TiB"),
-        ] {
-            assert_eq!(size(bytes), text);
-        }
     }
 }

@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use super::membership::{remaining, sentence};
 use crate::api::cluster::{
     ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardView, ShardsView,
     Warning,
 };
 use crate::api::membership::{Kind, Operation, State};
-use crate::output::membership::{remaining, sentence};
 
 /// How long a node must be unreachable to be reported: a starting node is dialled within two seconds.
 const UNREACHABLE_MS_MIN: u64 = 5_000;
@@ -34,9 +34,7 @@ const CONFIRMED_MS_MAX: u64 = 3_000;
 /// An endpoint's view, or why it gave none.
 #[derive(Clone, Debug)]
 pub struct EndpointReport {
-    /// Who was asked.
     pub endpoint: String,
-    /// What it said.
     pub view: Result<ClusterView, String>,
 }
 
@@ -84,10 +82,8 @@ pub enum Verdict {
     Unreachable,
 }
 
-/// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Node {
-    /// Its id.
     pub id: u32,
     /// Whether it answered, or was heard of just now.
     pub up: bool,
@@ -111,10 +107,8 @@ pub struct Node {
     pub certificate_days: Option<u64>,
 }
 
-/// A shard of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Shard {
-    /// Its id.
     pub id: u32,
     /// The node that leads it, confirmed by a majority just now.
     pub leader: Option<u32>,
@@ -139,41 +133,44 @@ pub struct Shard {
 /// A replica, as it reports itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Replica {
-    /// What it is in its group.
     pub role: Role,
     /// The leader, as it knows it.
     pub leader: Option<u32>,
     /// Its term: `term.node`.
     pub term: String,
-    /// The last entry in its log.
     pub last_index: Option<u64>,
-    /// The last entry that it applied.
     pub applied_index: Option<u64>,
     /// Milliseconds since a majority last confirmed it, where it leads.
     pub confirmed_ms_ago: Option<u64>,
-    /// Keys in its state.
     pub keys: u64,
-    /// Bytes that its state counts.
     pub bytes: u64,
 }
 
 /// An endpoint that did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Silent {
-    /// Which one.
     pub endpoint: String,
-    /// Why not.
     pub why: String,
 }
 
+/// What a cluster can be waited to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum Goal {
+    /// Every node is up and ready, and every shard has a leader
+    Healthy,
+    /// Every shard has a leader
+    Leader,
+}
+
 impl Report {
-    /// Puts the views together.
+    /// Merges the views of the endpoints.
     pub fn of(witnesses: Vec<EndpointReport>) -> Self {
         Self::with_peer_reports(witnesses, &[])
     }
 
     /// Merges the views with second-hand reports on the shards of nodes that did not respond.
-    pub fn with_peer_reports(witnesses: Vec<EndpointReport>, heard: &[ShardsView]) -> Self {
+    pub(crate) fn with_peer_reports(witnesses: Vec<EndpointReport>, heard: &[ShardsView]) -> Self {
         let mut silent = Vec::new();
         let mut views = BTreeMap::new();
         let mut strangers = 0;
@@ -205,7 +202,7 @@ impl Report {
             (1, _) => verdict(&nodes, &shards),
             _ => Verdict::Mixed,
         };
-        let notices = all(&nodes, paused, &[]);
+        let notices = notices(&nodes, paused, &[]);
         let newest = Some(newest).filter(|_| !clusters.is_empty());
         let cluster = clusters.first().cloned();
         let warnings = warnings(&views);
@@ -224,12 +221,12 @@ impl Report {
     }
 
     /// Adds the reasons and progress of recent operations, given oldest first.
-    pub fn add_operations(&mut self, operations: &[Operation]) {
-        self.notices = all(&self.nodes, self.paused, operations);
+    pub(crate) fn add_operations(&mut self, operations: &[Operation]) {
+        self.notices = notices(&self.nodes, self.paused, operations);
     }
 
     /// Whether a node refuses writes for lack of memory.
-    pub fn is_memory_full(&self) -> bool {
+    pub(super) fn is_memory_full(&self) -> bool {
         self.warnings.iter().any(|warning| warning.code == Warning::MEMORY_FULL)
     }
 
@@ -275,6 +272,39 @@ impl Report {
             }
         }
     }
+
+    /// Returns whether the cluster meets the goal.
+    pub fn meets(&self, goal: Goal) -> bool {
+        match goal {
+            Goal::Healthy => self.verdict == Verdict::Healthy,
+            Goal::Leader => matches!(self.verdict, Verdict::Healthy | Verdict::Degraded),
+        }
+    }
+
+    /// Returns what is still missing for the goal.
+    pub fn missing(&self, goal: Goal) -> Vec<String> {
+        if !matches!(self.verdict, Verdict::Healthy | Verdict::Degraded | Verdict::Unavailable) {
+            return vec![self.headline()];
+        }
+        let unled = self.shards.iter().filter(|shard| shard.leader.is_none());
+        let mut missing: Vec<_> =
+            unled.map(|shard| format!("shard s{} has no leader", shard.id)).collect();
+        if self.shards.is_empty() {
+            missing.push("no responding node has a replica of any shard".to_owned());
+        }
+        if goal == Goal::Healthy {
+            let unwell = self.nodes.iter().filter(|node| !node.well);
+            missing.extend(unwell.map(|node| format!("node n{} is {}", node.id, node.state)));
+            let halted = self.shards.iter().flat_map(|shard| {
+                let halted = |(_, replica): &(&u32, &Replica)| replica.role == Role::Halted;
+                let named =
+                    |(node, _)| format!("the replica of shard s{} on n{node} halted", shard.id);
+                shard.replicas.iter().filter(halted).map(named)
+            });
+            missing.extend(halted);
+        }
+        missing
+    }
 }
 
 impl Shard {
@@ -286,7 +316,6 @@ impl Shard {
     }
 }
 
-/// Judges one cluster.
 fn verdict(nodes: &[Node], shards: &[Shard]) -> Verdict {
     if shards.is_empty() || shards.iter().any(|shard| shard.leader.is_none()) {
         return Verdict::Unavailable;
@@ -478,7 +507,6 @@ fn shard(
     }
 }
 
-/// Returns what a replica says of itself.
 fn replica(view: &ShardView) -> Replica {
     Replica {
         role: view.role,
@@ -507,7 +535,6 @@ fn term_number(term: &str) -> u64 {
 /// A running operation or a standing setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Notice {
-    /// What it is.
     pub what: String,
     /// What to type next.
     pub next: String,
@@ -516,7 +543,7 @@ pub struct Notice {
 }
 
 /// Returns all notices. `operations`, oldest first, supplies reasons and progress.
-pub(super) fn all(nodes: &[Node], paused: bool, operations: &[Operation]) -> Vec<Notice> {
+fn notices(nodes: &[Node], paused: bool, operations: &[Operation]) -> Vec<Notice> {
     let running = operations.iter().filter(|it| it.state == State::Running);
     let is_told = |node: &&Node| running.clone().any(|it| is_about(it, node));
     let untold = nodes.iter().filter(|node| !is_told(node)).filter_map(|node| {

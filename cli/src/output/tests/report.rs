@@ -1,10 +1,10 @@
-use super::report::{EndpointReport, Report, Verdict};
 use crate::api::cluster::{
     ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardDetails, ShardView,
     ShardsView, Unreachable, Warning,
 };
 use crate::exit::Exit;
 use crate::output::Output;
+use crate::output::report::{EndpointReport, Report, Verdict};
 
 /// The view of `node` in a cluster of three, of which it hears those in `hears`.
 fn view(node: u32, role: Role, hears: &[u32]) -> ClusterView {

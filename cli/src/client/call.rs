@@ -1,0 +1,90 @@
+//! A request, before it has an endpoint.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use reqwest::Method;
+use serde::Serialize;
+
+use crate::api::duration::format_ms;
+use crate::api::{READ_TIMEOUT_DEFAULT, WRITE_TIMEOUT_DEFAULT};
+
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    pub(super) method: Method,
+    /// The path and the query.
+    pub(super) target: String,
+    pub(super) headers: Vec<(&'static str, String)>,
+    pub(super) body: Bytes,
+    /// What `--show-curl` shows in place of a body that has a secret.
+    pub(super) shown_body: Option<Bytes>,
+    pub(super) default_timeout: Duration,
+    /// Extra time for a long poll.
+    pub(super) waits: Duration,
+    /// Whether the server takes the caller's timeout as a parameter.
+    pub(super) takes_timeout: bool,
+    /// Whether it could change anything.
+    pub(super) mutates: bool,
+}
+
+impl Call {
+    /// Returns a request without headers and body.
+    pub(super) fn new(method: Method, target: String) -> Self {
+        let mutates = method != Method::GET;
+        Self {
+            mutates,
+            method,
+            target,
+            headers: Vec::new(),
+            body: Bytes::new(),
+            shown_body: None,
+            default_timeout: if mutates { WRITE_TIMEOUT_DEFAULT } else { READ_TIMEOUT_DEFAULT },
+            waits: Duration::ZERO,
+            takes_timeout: true,
+        }
+    }
+
+    /// Returns a request with a JSON body.
+    pub(super) fn post_json(target: String, body: &impl Serialize) -> Self {
+        Self::of_json(target, serde_json::to_vec(body).expect("strings and numbers become JSON"))
+    }
+
+    /// Returns a request whose body is this JSON.
+    pub(super) fn of_json(target: String, body: Vec<u8>) -> Self {
+        Self {
+            headers: vec![("content-type", "application/json".to_owned())],
+            body: body.into(),
+            ..Self::new(Method::POST, target)
+        }
+    }
+
+    /// Marks the request as read-only, whatever its method.
+    pub(super) fn reading(self) -> Self {
+        Self { mutates: false, default_timeout: READ_TIMEOUT_DEFAULT, ..self }
+    }
+
+    /// Returns the same request with one more header.
+    pub(super) fn with(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.push((name, value.to_owned()));
+        self
+    }
+
+    /// Returns the target, with the timeout in its query.
+    pub(super) fn full_target(&self, timeout: Option<Duration>) -> String {
+        let mut target = self.target.clone();
+        if let Some(timeout) = timeout.filter(|_| self.takes_timeout) {
+            // A server counts whole milliseconds, and takes no less than one.
+            let ms = u64::try_from(timeout.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
+            push_parameter(&mut target, "timeout", &format_ms(ms.max(1)));
+        }
+        target
+    }
+}
+
+/// Adds a parameter whose value needs no escaping.
+pub(super) fn push_parameter(target: &mut String, name: &str, value: &str) {
+    target.push(if target.contains('?') { '&' } else { '?' });
+    target.push_str(name);
+    target.push('=');
+    target.push_str(value);
+}

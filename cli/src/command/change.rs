@@ -1,0 +1,235 @@
+//! All membership changes share one flow:
+//!
+//! ```text
+//!   --dry-run    plan ---------------------------------------> shown
+//!   a terminal   plan -> shown -> yes? -> begin on that plan --.
+//!   --yes        begin ----------------------------------------+--> --wait: followed to its end
+//!                                                              '--> so already: nothing to do, or taken up
+//! ```
+//!
+//! The cluster validates a change again when it starts, so nothing depends on what the client saw.
+//!
+//! An operation runs without its client: interrupting `--wait` changes nothing.
+
+use std::io::{BufRead, IsTerminal, Write, stderr, stdin};
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use tokio::time::{Instant, sleep};
+
+use super::error::CommandError;
+use super::stderr::say;
+use crate::api::membership::{Already, Kind, Operation, Plan, State};
+use crate::client::Client;
+use crate::client::membership::{Begun, Change};
+use crate::output::Output;
+use crate::output::membership::{Membership, question, sentence};
+use crate::output::style::{Format, Style};
+use crate::output::units::size;
+
+/// How a change is asked for that has an end to wait for.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ChangeOptions {
+    #[command(flatten)]
+    pub(super) ask: ConfirmOptions,
+
+    /// Wait for completion and show progress; Ctrl-C only stops waiting
+    #[arg(long)]
+    pub(super) wait: bool,
+}
+
+/// How any change is asked for.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ConfirmOptions {
+    /// Show the plan without applying it
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+
+    /// Reason to record in `steadfast cluster history`
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+impl ChangeOptions {
+    /// Plans a change, confirms and begins it, as far as it is asked for.
+    pub(super) async fn carry_out(
+        self,
+        change: Change,
+        client: &Client,
+        quiet: bool,
+    ) -> Result<Output, CommandError> {
+        let ConfirmOptions { dry_run, yes, reason } = self.ask;
+        if dry_run {
+            let plan = client.plan(&change).await?;
+            return Ok(Output::Membership(Membership::Planned { change, plan }));
+        }
+        let reason = reason.as_deref();
+        let begun = if yes || is_harmless(&change) {
+            client.begin(&change, None, reason).await?
+        } else {
+            begin_as_shown(&change, reason, client).await?
+        };
+        let operation = match begun {
+            Begun::Now(operation) => operation,
+            Begun::Already(Already { why, operation: Some(operation) })
+                if operation.state == State::Running =>
+            {
+                if !quiet {
+                    say(&why);
+                }
+                operation
+            }
+            Begun::Already(already) => {
+                return Ok(Output::Membership(Membership::Already(already)));
+            }
+        };
+        let operation = if self.wait { follow(client, operation, quiet).await } else { operation };
+        Ok(Output::Membership(Membership::Asked { operation, waited: self.wait }))
+    }
+}
+
+/// Whether it needs no confirmation: it removes nothing and is reversible.
+fn is_harmless(change: &Change) -> bool {
+    matches!(change, Change::Undrain { .. } | Change::Pause | Change::Resume)
+}
+
+/// Shows the plan, asks for confirmation, and starts only that plan. The cluster map changes
+/// constantly while replicas move, so an equivalent newer plan is accepted.
+async fn begin_as_shown(
+    change: &Change,
+    reason: Option<&str>,
+    client: &Client,
+) -> Result<Begun, CommandError> {
+    if !stdin().is_terminal() || !stderr().is_terminal() {
+        return Err(CommandError::usage(
+            "this changes the cluster, and there is no terminal to confirm it",
+            "--yes confirms it, --dry-run shows the plan",
+        ));
+    }
+    let mut agreed: Option<Plan> = None;
+    loop {
+        let plan = client.plan(change).await?;
+        let version = plan.version;
+        if let Some(already) = plan.already {
+            return Ok(Begun::Already(already));
+        }
+        if let Some(blocked) = plan.blocked.first() {
+            return Err(CommandError::Refused {
+                what: format!("it would not be safe: shard s{}: {}", blocked.shard, blocked.why),
+                advice: plan.hint.unwrap_or_default(),
+            });
+        }
+        if agreed.as_ref().is_none_or(|agreed| !is_equivalent(agreed, &plan)) {
+            if agreed.is_some() {
+                say("\nthe cluster has changed; this is the new plan:");
+            }
+            confirm(change, &plan)?;
+        }
+        match client.begin(change, Some(version), reason).await {
+            Err(error) if error.is_of_old_plan() => agreed = Some(plan),
+            begun => return Ok(begun?),
+        }
+    }
+}
+
+/// Whether confirming one plan also confirms the other.
+fn is_equivalent(agreed: &Plan, plan: &Plan) -> bool {
+    // Their bytes grow and shrink with the data.
+    let moves = |plan: &Plan| -> Vec<_> {
+        let changes = plan.changes.iter();
+        changes.map(|it| (it.shard, it.from.clone(), it.to.clone(), it.can_lose)).collect()
+    };
+    (moves(agreed), &agreed.warnings) == (moves(plan), &plan.warnings)
+}
+
+/// Shows a plan and asks for confirmation.
+fn confirm(change: &Change, plan: &Plan) -> Result<(), CommandError> {
+    let (change, plan) = (change.clone(), plan.clone());
+    let question = question(&change);
+    let planned = Output::Membership(Membership::Planned { change, plan });
+    let mut shown = Vec::new();
+    let written = planned.write(Format::Table, Style::of_stdout(true), &mut shown);
+    written.expect("a vector takes all");
+    say(&String::from_utf8_lossy(&shown));
+    if is_yes(&question, &mut stdin().lock()) {
+        return Ok(());
+    }
+    Err(CommandError::Refused { what: "not confirmed".to_owned(), advice: String::new() })
+}
+
+/// Asks a question, to which anything but yes is no.
+fn is_yes(question: &str, answers: &mut impl BufRead) -> bool {
+    drop(write!(stderr(), "{question} [y/N] "));
+    let mut answer = String::new();
+    let read = answers.read_line(&mut answer);
+    read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long to keep polling without a response. A node that does not know the operation yet counts
+/// as none.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Returns the operation's last known state: finished, or still running if the wait ended early.
+pub(super) async fn follow(client: &Client, begun: Operation, quiet: bool) -> Operation {
+    let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::new(0) };
+    let mut seen = begun;
+    // Ctrl-C also interrupts a request to an unresponsive node.
+    tokio::select! {
+        () = watch(client, &mut seen, &bar) => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+    bar.finish_and_clear();
+    seen
+}
+
+/// Polls an operation until it ends or no node has reported it for too long.
+async fn watch(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
+    let mut heard = Instant::now();
+    while seen.state == State::Running && heard.elapsed() < SILENCE_MAX {
+        show(bar, seen);
+        sleep(POLL_INTERVAL).await;
+        if let Ok(operation) = client.operation(seen.id).await {
+            (*seen, heard) = (operation, Instant::now());
+        }
+    }
+}
+
+/// Shows an operation's progress, if on a terminal.
+fn show(bar: &ProgressBar, operation: &Operation) {
+    // A drain waits for leadership transfers, not for other operations' replica moves.
+    let moves = operation.kind != Kind::Drain;
+    let count = |changes: u32| if moves { u64::from(changes) } else { 0 };
+    let (made, left) = (count(operation.changes_made), count(operation.changes_left));
+    let template = match (made, left) {
+        // Some need no changes at all, and others do not know of them yet.
+        (0, 0) => "  {elapsed}  {wide_msg}",
+        // How long one takes is not known yet.
+        (0, _) => "  {bar:10} {pos}/{len} changes, {prefix} left  {wide_msg}",
+        _ => "  {bar:10} {pos}/{len} changes, {prefix}, {eta} left  {wide_msg}",
+    };
+    let waits = operation.waits_for.as_ref().map(|why| format!("waits: {why}"));
+    bar.set_message(waits.unwrap_or_else(|| sentence(operation)));
+    bar.set_prefix(size(operation.bytes_left));
+    bar.set_style(ProgressStyle::with_template(template).expect("all three are well-formed"));
+    bar.set_length(made + left);
+    bar.set_position(made);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yes_is_yes() {
+        for (answer, expected) in
+            [("y\n", true), ("Yes\n", true), ("\n", false), ("", false), ("yep\n", false)]
+        {
+            assert_eq!(is_yes("Remove n3?", &mut answer.as_bytes()), expected, "{answer:?}");
+        }
+    }
+}

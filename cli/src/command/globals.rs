@@ -1,0 +1,86 @@
+//! The options that every command takes.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::args::timeout;
+use super::error::CommandError;
+use super::stderr::say;
+use crate::client::tls::{CA_ENV, CERT_ENV, Tls};
+use crate::client::token::{TOKEN_FILE_ENV, Token};
+use crate::client::{Client, ENDPOINTS_DEFAULT};
+use crate::output::style::Format;
+
+/// What every command of the client takes.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Globals {
+    /// Node to connect to; repeat for failover
+    #[arg(
+        long = "endpoint",
+        value_name = "HOST:PORT",
+        global = true,
+        env = "STEADFAST_ENDPOINTS",
+        hide_env_values = true,
+        default_values = ENDPOINTS_DEFAULT
+    )]
+    pub endpoints: Vec<String>,
+
+    /// Authenticate with the token in this file
+    #[arg(long, value_name = "FILE", global = true, env = TOKEN_FILE_ENV, hide_env_values = true)]
+    pub token_file: Option<PathBuf>,
+
+    /// Use TLS and trust the CAs in this file [default: the system's CAs]
+    #[arg(long, value_name = "FILE", global = true, env = CA_ENV, hide_env_values = true)]
+    pub ca: Option<PathBuf>,
+
+    /// Client certificate and its private key, in one file
+    #[arg(long, value_name = "FILE", global = true, env = CERT_ENV, hide_env_values = true)]
+    pub cert: Option<PathBuf>,
+
+    /// Also print each request as a curl command, with the token as `$(cat FILE)`
+    #[arg(long, global = true)]
+    pub show_curl: bool,
+
+    /// Output format
+    #[arg(short, long, value_name = "FORMAT", global = true, default_value = "table")]
+    pub output: Format,
+
+    /// Request timeout, such as 500ms or 10s; at most 30s
+    #[arg(long, value_name = "DURATION", global = true, value_parser = timeout)]
+    pub timeout: Option<Duration>,
+
+    /// Print only results and errors
+    #[arg(short, long, global = true)]
+    pub quiet: bool,
+
+    /// Disable colours, like NO_COLOR=1
+    #[arg(long, global = true)]
+    pub no_color: bool,
+}
+
+impl Globals {
+    /// Returns the client that they describe.
+    pub fn client(&self) -> Result<Client, CommandError> {
+        let mut client = self.connector()?;
+        if let Some(path) = &self.token_file {
+            client = client.with_token(Token::read(path)?);
+        }
+        if self.show_curl {
+            client = client.showing_curl(self.token_file.clone(), say);
+        }
+        Ok(client)
+    }
+
+    fn connector(&self) -> Result<Client, CommandError> {
+        let (ca, cert) = (self.ca.as_deref(), self.cert.as_deref());
+        if ca.or(cert).is_none() {
+            return Ok(Client::new(&self.endpoints, self.timeout)?);
+        }
+        // With TLS options, the default endpoints use TLS too.
+        let usual =
+            ENDPOINTS_DEFAULT.map(|endpoint| endpoint.trim_start_matches("http://").to_owned());
+        let is_usual = self.endpoints == ENDPOINTS_DEFAULT;
+        let endpoints = if is_usual { &usual[..] } else { &self.endpoints };
+        Ok(Client::encrypted(endpoints, self.timeout, Tls::read(ca, cert)?)?)
+    }
+}

@@ -1,0 +1,25 @@
+//! Messages and progress bars, which go to standard error.
+
+use std::borrow::Cow;
+use std::io::{IsTerminal, Write};
+
+use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::output::visible;
+
+/// Prints a line, escaped on a terminal because `text` may contain keys or server messages.
+pub(super) fn say(text: &str) {
+    let mut stderr = std::io::stderr();
+    let text =
+        if stderr.is_terminal() { visible::text(text.as_bytes()).into() } else { Cow::from(text) };
+    drop(writeln!(stderr, "{text}"));
+}
+
+/// Returns a bar that is drawn only on a terminal.
+pub(super) fn progress_bar(template: &str, quiet: bool) -> ProgressBar {
+    if quiet {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template(template);
+    ProgressBar::no_length().with_style(style.expect("a template that a test shows"))
+}

@@ -1,0 +1,29 @@
+//! Parts that the JSON of several results has.
+
+use serde_json::{Value, json};
+
+use crate::api::key::{Shown, shown};
+use crate::client::kv::Facts;
+
+/// Revisions are strings: JSON readers lose digits of large numbers.
+pub(super) fn json_facts(facts: &Facts) -> Value {
+    json!({
+        "shard": facts.shard,
+        "node": facts.node,
+        "leader": facts.leader,
+        "term": facts.term,
+        "applied": facts.applied.to_string(),
+        "log_time_ms": facts.log_time_ms,
+        "consistency": facts.consistency,
+        "staleness_ms": facts.staleness_ms,
+        "map_epoch": facts.map_epoch.to_string(),
+    })
+}
+
+/// Adds bytes under `name`, or as base64url under `name` and 64 where they are not UTF-8.
+pub(super) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+    match shown(bytes) {
+        Shown::Text(text) => object[name] = json!(text),
+        Shown::Base64(text) => object[format!("{name}64")] = json!(text),
+    }
+}

@@ -1,0 +1,112 @@
+//! The keys that an import left out.
+
+use serde::{Deserialize, Serialize};
+
+use super::visible;
+use crate::api::KEY_BYTES_MAX;
+
+/// Maximum names that are kept for one reason.
+const NAMES_MAX: usize = 1_000;
+/// How much is kept of a name that no key can have here.
+const LONG_NAME_BYTES: usize = 64;
+/// Maximum names that are printed.
+const NAMES_SHOWN: usize = 10;
+/// Maximum reasons. What is beyond counts for the last one.
+const REASONS_MAX: usize = 30;
+
+/// What was left out, by reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct SkippedKeys(Vec<Reason>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Reason {
+    /// The reason, as it follows "keys", such as "of type hash".
+    why: String,
+    keys: u64,
+    /// The first of them, as a terminal may show them.
+    names: Vec<String>,
+}
+
+impl SkippedKeys {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Counts a key. `why` follows "keys" in the message.
+    pub(crate) fn add(&mut self, why: &str, key: &[u8]) {
+        let reason = self.reason(why);
+        reason.keys += 1;
+        if reason.names.len() < NAMES_MAX {
+            let is_long = KEY_BYTES_MAX < key.len();
+            let (name, cut) = if is_long { (&key[..LONG_NAME_BYTES], "...") } else { (key, "") };
+            reason.names.push(visible::line(name) + cut);
+        }
+    }
+
+    /// Counts keys whose names are not known.
+    pub(crate) fn add_unnamed(&mut self, why: &str, keys: u64) {
+        self.reason(why).keys += keys;
+    }
+
+    fn reason(&mut self, why: &str) -> &mut Reason {
+        let known = self.0.iter().position(|reason| reason.why == why);
+        let at = known.unwrap_or_else(|| {
+            if self.0.len() == REASONS_MAX {
+                return REASONS_MAX - 1;
+            }
+            let is_last = self.0.len() == REASONS_MAX - 1;
+            let why = if is_last { "for other reasons" } else { why }.to_owned();
+            self.0.push(Reason { why, keys: 0, names: Vec::new() });
+            self.0.len() - 1
+        });
+        &mut self.0[at]
+    }
+
+    /// Says what was left out, a line for each reason.
+    pub(crate) fn remarks(&self) -> Option<String> {
+        let said = |Reason { why, keys, names }: &Reason| {
+            let noun = if *keys == 1 { "key" } else { "keys" };
+            let said = names[..names.len().min(NAMES_SHOWN)].join(", ");
+            let colon = if said.is_empty() { "" } else { ": " };
+            let more = match keys - names.len().min(NAMES_SHOWN) as u64 {
+                more if 0 < more && !said.is_empty() => format!(" and {more} more"),
+                _ => String::new(),
+            };
+            format!("left out {keys} {noun} {why}{colon}{said}{more}")
+        };
+        let lines: Vec<_> = self.0.iter().map(said).collect();
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_keys_are_counted_and_named_within_limits() {
+        let mut left = SkippedKeys::default();
+        assert_eq!((left.is_empty(), left.remarks()), (true, None));
+        left.add("of type hash", b"a\x1b\xff");
+        left.add_unnamed("of database 3", 2);
+        for i in 0..2_000 {
+            left.add("of type list", format!("l{i}").as_bytes());
+        }
+        left.add("with a long name", &[b'k'; 1 << 20]);
+        let said = left.remarks().expect("something is left out");
+        let lines: Vec<_> = said.lines().collect();
+        assert_eq!(lines[0], r"left out 1 key of type hash: a\x1b\xff");
+        assert_eq!(lines[1], "left out 2 keys of database 3");
+        assert!(lines[2].starts_with("left out 2000 keys of type list: l0, l1, "), "{said}");
+        assert!(lines[2].ends_with(", l9 and 1990 more"), "{said}");
+        assert!(lines[3].len() < 110 && lines[3].ends_with("k..."), "{said}");
+        assert_eq!(left.0[2].names.len(), NAMES_MAX);
+
+        (0..100).for_each(|i| left.add(&format!("of type t{i}"), b"k"));
+        assert_eq!(left.0.len(), REASONS_MAX);
+        assert_eq!(left.0.iter().map(|reason| reason.keys).sum::<u64>(), 2_104);
+        let kept = serde_json::to_string(&left).expect("strings and numbers");
+        assert_eq!(serde_json::from_str::<SkippedKeys>(&kept).expect("it was kept"), left);
+    }
+}
