@@ -181,7 +181,7 @@ fn answer(page: Page, cluster: ClusterId, bytes_max: usize) -> ListAnswer {
         items.push(item(&listed));
     }
     let shards = page
-        .facts
+        .headers
         .iter()
         .map(|facts| ListedShard { shard: facts.shard.0, applied: Exact(facts.applied.0) });
     let cursor = upto.map(|last| Cursor { cluster, last }.to_text());
@@ -358,7 +358,7 @@ mod tests {
         let hash = Listed { kind: Kind::Hash, ..listed(b"b", None) };
         let keys = vec![listed(b"a", Some(b"\xff".to_vec())), hash, listed(b"\xff", None)];
         let upto = Some(Bytes::from_static(b"\xff"));
-        let page = Page { keys, upto, facts: vec![], staleness: None };
+        let page = Page { keys, upto, headers: vec![], staleness: None };
         let answer = answer(page, CLUSTER, limits::PAGE_BYTES_MAX);
         let expected = serde_json::json!([
             {"key": "a", "value64": "_w", "revision": "7", "expires_in_ms": 9},
@@ -376,7 +376,7 @@ mod tests {
         let keys = vec![listed(b"a", value()), listed(b"b", value()), listed(b"c", None)];
         // Even the shortest page makes progress.
         for bytes_max in [limits::PAGE_BYTES_MAX, 1] {
-            let page = Page { keys: keys.clone(), upto: None, facts: vec![], staleness: None };
+            let page = Page { keys: keys.clone(), upto: None, headers: vec![], staleness: None };
             let answer = answer(page, CLUSTER, bytes_max);
             assert_eq!(answer.items.len(), 1);
             let cursor = Cursor::parse(&answer.cursor.expect("there is more"), CLUSTER);

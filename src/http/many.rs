@@ -18,15 +18,16 @@ use steadfast_cli::api::many::{
     BatchRequest, Item, ItemOutcome, ItemProblem, ManyAnswer, MgetRequest,
 };
 use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::{DeleteResult, GetResult, IncrResult, OpResult, PutResult};
+use steadfast_cli::api::ops::{GetResult, OpResult};
 use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Slot, TtlMs};
+use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::node::api::{
-    Consistency, Facts, Held, ReadAnswer, RequestError, Route, WriteAnswer, WriteResult,
+    Consistency, Found, Held, RequestError, ResponseHeader, Route, ShardResponse,
 };
 use steadfast_raft::service::Node;
-use steadfast_state::entry::Command;
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
 use super::capacity::Share;
@@ -91,7 +92,7 @@ async fn serve(app: &App, request: Request, kind: Kind) -> Handled {
     let deadline = started + asked.timeout;
     let body = body::read(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        Kind::Mget => keys(&body)?.into_iter().map(ParsedOp::Get).collect(),
+        Kind::Mget => keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect(),
         Kind::Batch => operations(&body)?,
     };
     let values = Values::new(app.capacity.values());
@@ -168,9 +169,10 @@ async fn execute_all(
     values: &Values,
 ) -> Response {
     let count = typed.len();
-    let mut slots: BTreeMap<Slot, Vec<(usize, ParsedOp)>> = BTreeMap::new();
+    let mut slots: BTreeMap<Option<Slot>, Vec<(usize, ParsedOp)>> = BTreeMap::new();
     for (at, typed) in typed.into_iter().enumerate() {
-        slots.entry(Slot::of(typed.key())).or_default().push((at, typed));
+        let slot = typed.0.key().map(Slot::of);
+        slots.entry(slot).or_default().push((at, typed));
     }
     let slots = stream::iter(slots.into_values()).map(|items| async move {
         let mut done = Vec::with_capacity(items.len());
@@ -226,35 +228,30 @@ impl Kind {
 /// Executes one item.
 async fn execute_item(
     node: &Node,
-    typed: ParsedOp,
+    (command, predicate): ParsedOp,
     consistency: Consistency,
     deadline: Instant,
     values: &Values,
 ) -> Item {
-    let command = match typed {
-        ParsedOp::Get(_) if values.is_full() => return full(values),
-        ParsedOp::Get(key) => {
-            return match node.get(key, consistency, deadline).await {
-                Ok(read) => of_read(&read, values),
-                Err(error) => unanswered(&error, RequestKind::Read, node),
-            };
+    if let KeyCommand::Get(key) = command {
+        if values.is_full() {
+            return full(values);
         }
-        ParsedOp::Put { key, value, ttl, condition } => Command::Put { key, value, ttl, condition },
-        ParsedOp::Delete { key, condition } => Command::Delete { key, condition },
-        ParsedOp::Increment { increment, condition } => {
-            Command::Increment { increment: Box::new(increment), condition }
-        }
-    };
-    match kv::write_counted(node, command, deadline).await {
+        return match node.get(key, consistency, deadline).await {
+            Ok(read) => of_read(&read, values),
+            Err(error) => unanswered(&error, RequestKind::Read, node),
+        };
+    }
+    match kv::write_counted(node, WriteRequest::single(command, predicate), deadline).await {
         Ok((written, ends_in_ms)) => of_write(&written, ends_in_ms),
         Err(error) => unanswered(&error, RequestKind::Write, node),
     }
 }
 
 /// Returns what a read found, if the answer has room for it.
-fn of_read(read: &ReadAnswer, values: &Values) -> Item {
-    let Some(found) = &read.found else {
-        return applied(404, &read.facts, OpResult::Get(GetResult::default()));
+fn of_read(read: &ShardResponse<Option<Found>>, values: &Values) -> Item {
+    let Some(found) = &read.body else {
+        return applied(404, &read.header, OpResult::Get(GetResult::default()));
     };
     let value = match &found.held {
         Held::Value(value) => value.as_bytes(),
@@ -265,7 +262,7 @@ fn of_read(read: &ReadAnswer, values: &Values) -> Item {
     }
     let left_ms = found.expires_in.map(|ttl| ttl.0);
     let result = ops::found(value, found.revision, left_ms);
-    applied(200, &read.facts, OpResult::Get(result))
+    applied(200, &read.header, OpResult::Get(result))
 }
 
 /// Marks the response as full. Later, smaller values are refused too, so the result does not depend
@@ -276,31 +273,18 @@ fn full(values: &Values) -> Item {
     of_problem(&ErrorCode::ResponseFull.with_detail(detail))
 }
 
-fn of_write(written: &WriteAnswer, ends_in_ms: Option<u64>) -> Item {
-    let facts = &written.facts;
-    let left_ms = |ttl: Option<TtlMs>| ttl.map(|ttl| ttl.0);
-    match &written.result {
-        WriteResult::Stored { created, revision, expires_in } => {
-            let (created, revision) = (*created, Exact(revision.0));
-            let expires_in_ms = left_ms(*expires_in);
-            let status = if created { 201 } else { 200 };
-            applied(status, facts, OpResult::Put(PutResult { created, revision, expires_in_ms }))
-        }
-        WriteResult::Deleted { existed, .. } => {
-            applied(204, facts, OpResult::Delete(DeleteResult { existed: *existed }))
-        }
-        WriteResult::Counted { value, created, revision, expires_in } => {
-            let result = IncrResult {
-                value: Exact(*value),
-                created: *created,
-                revision: Exact(revision.0),
-                expires_in_ms: left_ms(*expires_in),
+fn of_write(written: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Item {
+    match &written.body {
+        WriteResult::Executed { results, .. } => {
+            let result = ops::result(&results[0], &written.header);
+            let status = match &result {
+                OpResult::Put(put) if put.created => 201,
+                OpResult::Delete(_) => 204,
+                OpResult::Get(_) | OpResult::Put(_) | OpResult::Incr(_) => 200,
             };
-            applied(200, facts, OpResult::Incr(result))
+            applied(status, &written.header, result)
         }
-        WriteResult::Uncounted(uncounted) => {
-            of_problem(&kv::uncounted_because(*uncounted, ends_in_ms))
-        }
+        WriteResult::Aborted { reason, .. } => of_problem(&kv::abort_problem(*reason, ends_in_ms)),
         WriteResult::ConditionFailed { current } => {
             let detail = match current {
                 Some(current) => format!("the key has revision {current}"),
@@ -311,9 +295,6 @@ fn of_write(written: &WriteAnswer, ends_in_ms: Option<u64>) -> Item {
                 problem.current = current.map(|revision| Exact(revision.0));
             }
             item
-        }
-        WriteResult::Transacted(_) | WriteResult::Aborted(_) | WriteResult::Outputs(_) => {
-            unreachable!("no item is one of these")
         }
     }
 }
@@ -332,12 +313,12 @@ fn of_problem(problem: &Problem) -> Item {
     Item { status, outcome, applied: None, shard: None, result: None, problem }
 }
 
-fn applied(status: u16, facts: &Facts, result: OpResult) -> Item {
+fn applied(status: u16, header: &ResponseHeader, result: OpResult) -> Item {
     Item {
         status,
         outcome: ItemOutcome::Applied,
-        applied: Some(Exact(facts.applied.0)),
-        shard: Some(facts.shard.0),
+        applied: Some(Exact(header.applied.0)),
+        shard: Some(header.shard.0),
         result: Some(result),
         problem: None,
     }

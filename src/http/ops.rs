@@ -6,79 +6,41 @@ use steadfast_cli::api::incr::IncrRequest;
 use steadfast_cli::api::key::from_key64;
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{
-    DeleteOp, GetOp, GetResult, IncrOp, Must, Op, PutOp, text_or_base64,
+    DeleteOp, DeleteResult, GetOp, GetResult, IncrOp, IncrResult, Must, Op, OpResult, PutOp,
+    PutResult, text_or_base64,
 };
 use steadfast_cli::api::problem::Problem;
-use steadfast_codec::types::{Key, Revision, TtlMs, Value};
-use steadfast_state::entry::Condition;
-use steadfast_state::entry::increment::Increment;
+use steadfast_codec::types::{Key, Revision, Value};
+use steadfast_raft::node::api::ResponseHeader;
+use steadfast_state::entry::increment::IncrementResult;
+use steadfast_state::entry::reply::KeyResult;
+use steadfast_state::entry::request::{KeyCommand, Predicate};
 
 use super::kv;
 use super::problem::ErrorCode;
 
-/// A parsed operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ParsedOp {
-    /// Reads a key.
-    Get(Key),
-    /// Stores a value.
-    Put {
-        /// Under which key.
-        key: Key,
-        /// Its new value.
-        value: Value,
-        /// The time to live.
-        ttl: Option<TtlMs>,
-        /// The precondition.
-        condition: Condition,
-    },
-    /// Removes a key.
-    Delete {
-        /// Which one.
-        key: Key,
-        /// The precondition.
-        condition: Condition,
-    },
-    /// Adds to a number.
-    Increment {
-        /// What is added to which.
-        increment: Increment,
-        /// The precondition.
-        condition: Condition,
-    },
-}
-
-impl ParsedOp {
-    /// Returns its key.
-    pub(super) fn key(&self) -> &Key {
-        match self {
-            Self::Get(key) | Self::Put { key, .. } | Self::Delete { key, .. } => key,
-            Self::Increment { increment, .. } => &increment.key,
-        }
-    }
-}
+/// An operation's command, and what must hold for its key.
+pub(super) type ParsedOp = (KeyCommand, Option<Predicate>);
 
 /// Reads the operation at `place`.
 pub(super) fn typed(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
     match op {
         Op::Get(GetOp { key, key64 }) => {
-            self::key(key, key64, &format!("{place}.get")).map(ParsedOp::Get)
+            self::key(key, key64, &format!("{place}.get")).map(|key| (KeyCommand::Get(key), None))
         }
         Op::Put(PutOp { key, key64, value, value64, ttl, condition }) => {
             let place = &format!("{place}.put");
-            Ok(ParsedOp::Put {
+            let put = KeyCommand::Put {
                 key: self::key(key, key64, place)?,
                 value: self::value(value, value64, place)?,
                 ttl: ttl.as_deref().map(kv::ttl).transpose().map_err(|it| at(*it, place))?,
-                condition: precondition(condition.as_ref(), place)?,
-            })
+            };
+            Ok((put, precondition(condition.as_ref(), place)?))
         }
         Op::Delete(DeleteOp { key, key64, condition }) => {
             let place = &format!("{place}.delete");
-            Ok(ParsedOp::Delete {
-                key: self::key(key, key64, place)?,
-                condition: precondition(condition.as_ref(), place)?,
-            })
+            let delete = KeyCommand::Delete(self::key(key, key64, place)?);
+            Ok((delete, precondition(condition.as_ref(), place)?))
         }
         Op::Incr(op) => increment(op, &format!("{place}.incr")),
     }
@@ -90,7 +52,7 @@ fn increment(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
     let (by, initial) = (by.unwrap_or(Exact(1)), initial.unwrap_or_default());
     let asked = IncrRequest { by, initial, min, max, ttl, renew_ttl };
     let increment = kv::increment(key, &asked).map_err(|problem| at(*problem, place))?;
-    Ok(ParsedOp::Increment { increment, condition: precondition(condition.as_ref(), place)? })
+    Ok((KeyCommand::Increment(increment.into()), precondition(condition.as_ref(), place)?))
 }
 
 /// Reads a key that is given as text or as base64url.
@@ -140,12 +102,12 @@ pub(super) fn bytes(
 }
 
 /// Parses a precondition.
-fn precondition(must: Option<&Must>, place: &str) -> Result<Condition, Box<Problem>> {
-    let Some(&Must { exists, revision }) = must else { return Ok(Condition::Always) };
+fn precondition(must: Option<&Must>, place: &str) -> Result<Option<Predicate>, Box<Problem>> {
+    let Some(&Must { exists, revision }) = must else { return Ok(None) };
     match (exists, revision) {
-        (Some(true), None) => Ok(Condition::Present),
-        (Some(false), None) => Ok(Condition::Absent),
-        (None, Some(Exact(revision))) => Ok(Condition::RevisionIs(Revision(revision))),
+        (Some(true), None) => Ok(Some(Predicate::Present)),
+        (Some(false), None) => Ok(Some(Predicate::Absent)),
+        (None, Some(Exact(revision))) => Ok(Some(Predicate::RevisionIs(Revision(revision)))),
         (None, None) | (Some(_), Some(_)) => Err(bad_condition(
             format!("{place}.if must have either exists or revision"),
             "\"if\": {\"exists\": false} or \"if\": {\"revision\": \"7\"}",
@@ -175,6 +137,27 @@ fn at(mut problem: Problem, place: &str) -> Box<Problem> {
     Box::new(problem)
 }
 
+/// Returns the result of an operation, fit for JSON.
+pub(super) fn result(result: &KeyResult, header: &ResponseHeader) -> OpResult {
+    let revision = Exact(header.applied.0);
+    let left_ms = |deadline| header.expires_in(deadline).map(|ttl| ttl.0);
+    match *result {
+        KeyResult::Found(None) => OpResult::Get(GetResult::default()),
+        KeyResult::Found(Some(ref it)) => {
+            OpResult::Get(found(it.value.as_bytes(), it.revision, left_ms(it.deadline)))
+        }
+        KeyResult::Stored { created, deadline } => {
+            OpResult::Put(PutResult { created, revision, expires_in_ms: left_ms(deadline) })
+        }
+        KeyResult::Deleted { existed } => OpResult::Delete(DeleteResult { existed }),
+        KeyResult::Incremented(IncrementResult { value, created, deadline }) => {
+            let (value, expires_in_ms) = (Exact(value), left_ms(deadline));
+            OpResult::Incr(IncrResult { value, created, revision, expires_in_ms })
+        }
+        KeyResult::Output(_) => unreachable!("no operation is a call"),
+    }
+}
+
 /// Returns what a read found, fit for JSON.
 pub(super) fn found(value: &[u8], revision: Revision, expires_in_ms: Option<u64>) -> GetResult {
     let (value, value64) = text_or_base64(value);
@@ -184,7 +167,8 @@ pub(super) fn found(value: &[u8], revision: Revision, expires_in_ms: Option<u64>
 
 #[cfg(test)]
 mod tests {
-    use steadfast_state::entry::increment::TtlPolicy;
+    use steadfast_codec::types::TtlMs;
+    use steadfast_state::entry::increment::{Increment, TtlPolicy};
 
     use super::*;
 
@@ -202,21 +186,22 @@ mod tests {
 
     #[test]
     fn operations_are_read_as_text_or_base64() {
-        assert_eq!(read(r#"{"get": {"key": "a"}}"#), Ok(ParsedOp::Get(named(b"a"))));
-        assert_eq!(read(r#"{"get": {"key64": "_w"}}"#), Ok(ParsedOp::Get(named(b"\xff"))));
-        let put = |value, ttl, condition| ParsedOp::Put { key: named(b"a"), value, ttl, condition };
+        assert_eq!(read(r#"{"get": {"key": "a"}}"#), Ok((KeyCommand::Get(named(b"a")), None)));
         assert_eq!(
-            read(r#"{"put": {"key": "a", "value": ""}}"#),
-            Ok(put(valued(b""), None, Condition::Always))
+            read(r#"{"get": {"key64": "_w"}}"#),
+            Ok((KeyCommand::Get(named(b"\xff")), None))
         );
+        let put =
+            |value, ttl, condition| (KeyCommand::Put { key: named(b"a"), value, ttl }, condition);
+        assert_eq!(read(r#"{"put": {"key": "a", "value": ""}}"#), Ok(put(valued(b""), None, None)));
         assert_eq!(
             read(r#"{"put": {"key": "a", "value64": "_w", "ttl": "1s", "if": {"exists": false}}}"#),
-            Ok(put(valued(b"\xff"), Some(TtlMs(1_000)), Condition::Absent))
+            Ok(put(valued(b"\xff"), Some(TtlMs(1_000)), Some(Predicate::Absent)))
         );
-        let condition = Condition::RevisionIs(Revision(7));
+        let condition = Some(Predicate::RevisionIs(Revision(7)));
         assert_eq!(
             read(r#"{"delete": {"key": "a", "if": {"revision": "7"}}}"#),
-            Ok(ParsedOp::Delete { key: named(b"a"), condition })
+            Ok((KeyCommand::Delete(named(b"a")), condition))
         );
         let increment = Increment {
             key: named(b"a"),
@@ -226,10 +211,10 @@ mod tests {
             max: None,
             life: TtlPolicy::Kept,
         };
-        let condition = Condition::Present;
+        let condition = Some(Predicate::Present);
         assert_eq!(
             read(r#"{"incr": {"key": "a", "if": {"exists": true}}}"#),
-            Ok(ParsedOp::Increment { increment, condition })
+            Ok((KeyCommand::Increment(increment.into()), condition))
         );
     }
 

@@ -142,7 +142,7 @@ impl Batch {
             Box::pin(node.transact(Vec::new(), calls.clone(), deadline)).await
         } else {
             let answer = node.run(&mut calls, consistency, deadline).await;
-            answer.map(|it| it.outputs.map_or(Transacted::WatchedKeyChanged, Transacted::Ran))
+            answer.map(|it| Transacted::Ran(it.body))
         };
         let count = self.commands.len();
         let outcome = match result {

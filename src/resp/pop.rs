@@ -105,7 +105,7 @@ impl Pop {
         while !calls.is_empty() {
             let answer =
                 self.port.node.run(&mut calls, Consistency::Linearizable, deadline).await?;
-            let infos = answer.outputs.expect("a read watches no keys");
+            let infos = answer.body;
             calls.drain(..infos.len());
             for (info, place) in infos.into_iter().zip(&mut places) {
                 let parts = if let Output::Map(parts) = info { parts } else { Vec::new() };
@@ -215,7 +215,7 @@ impl Pop {
         let deadline = started + limits::READ_TIMEOUT_DEFAULT;
         let answered = self.port.node.run(&mut calls, consistency, deadline).await;
         self.took += started.elapsed();
-        let outputs = answered?.outputs.unwrap_or_default();
+        let outputs = answered?.body;
         let mut found = self.wait.awaited.iter().zip(outputs);
         let found = found.find(|(_, it)| !matches!(it, Output::Integer(0) | Output::Nil));
         Ok(found.map(|(awaited, it)| (awaited.clone(), !matches!(it, Output::Failed(_)))))
@@ -227,7 +227,7 @@ impl Pop {
         let deadline = started + limits::WRITE_TIMEOUT_DEFAULT;
         let answered = self.node.run(&mut vec![call], Consistency::default(), deadline).await;
         self.took += started.elapsed();
-        let answer = answered?.outputs.and_then(|outputs| outputs.into_iter().next());
+        let answer = answered?.body.into_iter().next();
         Ok(answer.filter(|answer| *answer != Output::Nil))
     }
 
@@ -278,7 +278,7 @@ impl Pop {
 /// Whether a pop was certainly not applied and may succeed later, so a blocked client can retry.
 fn is_transient(error: &RequestError) -> bool {
     match error {
-        RequestError::Unknown(_) | RequestError::Elsewhere(_) => false,
+        RequestError::Unknown(_) | RequestError::Redirect(_) => false,
         RequestError::NotApplied(why) => match why {
             Refusal::Founding { .. }
             | Refusal::NoLeader { .. }

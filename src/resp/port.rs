@@ -93,7 +93,7 @@ impl Port {
         if let (RequestError::Unknown(why), false) = (error, writes) {
             return Failure::new(FailureKind::TryAgain, why.to_string());
         }
-        if let (RequestError::Elsewhere(there), Some(cluster), Some(slot)) =
+        if let (RequestError::Redirect(there), Some(cluster), Some(slot)) =
             (error, &self.cluster, slot)
             && let Some((host, port)) = cluster.address(&there.http)
         {

@@ -281,7 +281,7 @@ pub(super) fn failure(error: &RequestError) -> Failure {
             let why = format!("the write may or may not have been applied: {why}");
             return Failure::new(FailureKind::OutcomeUnknown, why);
         }
-        RequestError::Elsewhere(why) => {
+        RequestError::Redirect(why) => {
             return Failure::new(FailureKind::TryAgain, why.to_string());
         }
         RequestError::NotApplied(refusal) => refusal,

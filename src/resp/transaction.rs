@@ -7,10 +7,11 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::call::{CROSSSLOT, Transacted, Watched};
+use steadfast_raft::service::call::{CROSSSLOT, Transacted};
 use steadfast_state::commands::args::Arity;
 use steadfast_state::commands::{Failure, FailureKind, Keys, Operation};
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::request::Condition;
 use tokio::time::Instant;
 
 use super::about;
@@ -42,7 +43,7 @@ const NO_MEMORY: Failure = Failure::fixed(
 #[derive(Debug)]
 pub(super) struct Transaction {
     queue: Option<Queue>,
-    watched: Vec<Watched>,
+    watched: Vec<Condition>,
     /// The bytes of their names.
     watched_bytes: usize,
     failed_watches: FailedWatches,

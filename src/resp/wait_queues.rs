@@ -355,17 +355,17 @@ async fn items(port: &Port, awaited: &Awaited) -> Option<usize> {
     let mut calls = vec![awaited.count.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
     match port.node.run(&mut calls, Consistency::Linearizable, deadline).await {
-        Ok(answer) => match answer.outputs.as_deref() {
-            Some([Output::Integer(count)]) => usize::try_from(*count).ok(),
+        Ok(answer) => match answer.body.first() {
+            Some(Output::Integer(count)) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.
-            Some([Output::Failed(why)]) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
+            Some(Output::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
             // The key holds another type: nothing to pop.
-            Some([Output::Failed(_) | Output::Nil]) | None => Some(0),
+            Some(Output::Failed(_) | Output::Nil) | None => Some(0),
             // A read consumes nothing, so wake all.
             Some(_) => Some(usize::MAX),
         },
         // All clients must be redirected; each attempt tells them so.
-        Err(RequestError::Elsewhere(_)) => Some(usize::MAX),
+        Err(RequestError::Redirect(_)) => Some(usize::MAX),
         Err(RequestError::NotApplied(_) | RequestError::Unknown(_)) => None,
     }
 }

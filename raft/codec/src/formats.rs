@@ -47,6 +47,17 @@ pub const LIST32: List = List::U32(usize::MAX, "list");
 /// A list with at most one item per node of a cluster.
 pub const NODES: List = List::U16(limits::NODES_MAX, "number of nodes");
 
+impl List {
+    /// Reads the count.
+    #[inline]
+    pub fn get_len(self, input: &mut impl Source) -> Result<usize, DecodeError> {
+        match self {
+            Self::U16(max, what) => input.read_len16(max, what),
+            Self::U32(max, what) => input.read_len32(max, what),
+        }
+    }
+}
+
 impl<T: Encode + Decode> Format<Vec<T>> for List {
     #[inline]
     fn put(&self, items: &Vec<T>, out: &mut impl Sink) {
@@ -58,10 +69,7 @@ impl<T: Encode + Decode> Format<Vec<T>> for List {
 
     #[inline]
     fn get(&self, input: &mut impl Source) -> Result<Vec<T>, DecodeError> {
-        let count = match *self {
-            Self::U16(max, what) => input.read_len16(max, what)?,
-            Self::U32(max, what) => input.read_len32(max, what)?,
-        };
+        let count = self.get_len(input)?;
         input.items(count)
     }
 }

@@ -9,8 +9,9 @@ use steadfast_codec::types::Value;
 use steadfast_state::commands::Failure;
 use steadfast_state::commands::script::{Script, Stage};
 use steadfast_state::entry::access::Rights;
-use steadfast_state::entry::call::{Batch, Output};
+use steadfast_state::entry::call::Output;
 use steadfast_state::entry::library::{Function, Library};
+use steadfast_state::entry::request::BatchOptions;
 use steadfast_state::keyspace::Keyspace;
 
 /// Collects what the code after it registers.
@@ -43,7 +44,7 @@ pub fn load(code: &Bytes) -> Result<(String, Library), Failure> {
     let text = &around(code, LIST);
     let script =
         Script { text, is_hash: false, only_reads: true, keys: &[], args: &[], operation: None };
-    let no_rights = Batch { script_rights: Some(Rights::default()), ..Batch::default() };
+    let no_rights = BatchOptions { script_rights: Some(Rights::default()), ..Default::default() };
     let (listed, _) = super::run(&script, Stage::new(Keyspace::default(), &no_rights));
     let Output::List(listed) = listed? else { return Err("No functions registered".into()) };
     if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {

@@ -1,8 +1,10 @@
 use proptest::prelude::*;
 use steadfast_codec::types::{Epoch, LogTime, Slot};
 use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Batch, Call, Published, ScriptTime};
-use steadfast_state::entry::{Command, CommandResult, Entry};
+use steadfast_state::entry::call::{Call, Published, ScriptTime};
+use steadfast_state::entry::reply::CommandResult;
+use steadfast_state::entry::request::{BatchOptions, WriteRequest};
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::machine::State;
 
 use super::*;
@@ -25,10 +27,13 @@ fn eval(text: &str, words: &[&str]) -> Command {
     let (operation, _) = Operation::named(b"EVAL").expect("it is listed");
     let words = [text].into_iter().chain(words.iter().copied());
     let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-    let calls = vec![Call { operation, words }];
-    let batch =
-        Batch { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, calls, ..Batch::default() };
-    Command::Run(Box::new(batch))
+    let options = BatchOptions {
+        output_bytes_max: 1 << 22,
+        visits_max: 1_000,
+        seed: 7,
+        ..Default::default()
+    };
+    Command::Write(WriteRequest::batch(Vec::new(), [Call { operation, words }], options))
 }
 
 /// Applies a script as a shard does, on a replica that runs it and one that does not. Both must be the same then.
@@ -40,8 +45,8 @@ fn apply(state: &mut State, command: Command) -> Output {
     let reply = state.apply(&effects.entry).replies.remove(0);
     assert!(ahead == *state, "the script did something else than the log says");
     let reply = effects.script_replies[0].clone().expect("it was a script").check(&reply);
-    let CommandResult::Outputs(Some(mut outputs)) = reply.result else { panic!("{reply:?}") };
-    outputs.remove(0)
+    let CommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
+    result.into_outputs().expect("nothing is watched").remove(0)
 }
 
 fn answer(text: &str) -> Output {
@@ -445,13 +450,12 @@ proptest! {
 fn a_brief_run_of_a_slow_script_undoes_its_whole_batch() {
     let batch = |script_time| {
         let texts = ["return redis.call('incr', 'n')", "redis.call('del', 'n') while true do end"];
-        let [Command::Run(mut batch), Command::Run(endless)] = texts.map(|it| eval(it, &["0"]))
+        let [Command::Write(mut batch), Command::Write(endless)] = texts.map(|it| eval(it, &["0"]))
         else {
             unreachable!("scripts are calls")
         };
-        batch.calls.extend(endless.calls);
-        batch.script_time = script_time;
-        Command::Run(batch)
+        batch.commands.extend(endless.commands);
+        Command::Write(batch.with_script_time(script_time))
     };
     let mut state = state();
     assert_eq!(apply(&mut state, batch(ScriptTime::Brief)), Output::Failed(SLOW));

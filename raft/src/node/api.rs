@@ -6,19 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
-    ClusterId, Epoch, LogPosition, LogTime, NodeId, Release, Revision, Role, ShardId, Slot, Term,
-    TtlMs, Value,
+    ClusterId, Epoch, LogPosition, NodeId, Release, Revision, Role, ShardId, Slot, Term,
 };
-use steadfast_state::entry::Command;
-use steadfast_state::entry::call::Output;
-use steadfast_state::entry::increment::Uncounted;
 use steadfast_state::entry::namespace::Violation;
-use steadfast_state::entry::transaction::{Aborted, Transacted};
 pub use steadfast_state::keyspace::collection::{Collection, Content, Held, Kind};
 use steadfast_state::machine::meta::NodePhase;
 
-pub use crate::replica::lookup::Query;
 pub use crate::replica::read::scan::{ItemPage, Listed, Scan, ScanPage};
+pub use crate::replica::response::{Found, Guarantee, ResponseHeader, ShardResponse, Stages};
 use crate::sys::net::Address;
 use crate::transport::exchange::ReplicaFacts;
 pub use crate::transport::peer::Unreachable;
@@ -40,221 +35,6 @@ pub enum Consistency {
     },
 }
 
-/// What the answer to a read promises: never less than was asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Guarantee {
-    /// It reflects every write that was acknowledged before the read began.
-    Linearizable,
-    /// The same, as long as the clocks of two nodes run at nearly the same rate.
-    Lease,
-    /// It reflects every write that was acknowledged at least so long before the answer.
-    Stale {
-        /// At least 1 ms, in whole milliseconds.
-        staleness: Duration,
-    },
-}
-
-/// What is asked of one shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Operation {
-    /// Look something up.
-    Read {
-        /// What.
-        query: Query,
-        /// What the answer must promise.
-        consistency: Consistency,
-    },
-    /// Change a key.
-    Write(Command),
-    /// Change what a shard owns, or the map. Nodes ask this of one another; no client can.
-    Change {
-        /// The shard whose state it changes.
-        shard: ShardId,
-        /// The change: one that concerns no key.
-        command: Command,
-    },
-    /// List keys of a shard.
-    Scan {
-        /// The shard.
-        shard: ShardId,
-        /// Which of its keys.
-        scan: Scan,
-        /// What the answer must promise.
-        consistency: Consistency,
-    },
-    /// Count the map's changes, linearizably. Nodes ask this of one another; no client can.
-    MapVersion,
-}
-
-impl Operation {
-    /// Whether it changes nothing, and so may be sent again whatever became of it.
-    pub(crate) fn only_reads(&self) -> bool {
-        match self {
-            Self::Read { .. } | Self::Scan { .. } | Self::MapVersion => true,
-            Self::Write(command) | Self::Change { command, .. } => command.only_reads(),
-        }
-    }
-
-    /// Returns the shard that it names. `None`: it is for the owner of its key.
-    pub(crate) fn names(&self) -> Option<ShardId> {
-        match self {
-            Self::Read { .. } | Self::Write(_) => None,
-            Self::Change { shard, .. } | Self::Scan { shard, .. } => Some(*shard),
-            Self::MapVersion => Some(ShardId::META),
-        }
-    }
-}
-
-/// What came of an operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// Of a read of a key.
-    Read(ReadAnswer),
-    /// Of operations that only read.
-    Outputs(OutputsAnswer),
-    /// Of a write.
-    Write(WriteAnswer),
-    /// Of a scan.
-    Scanned(Box<Scanned>),
-    /// The shard owns its slots.
-    Owned {
-        /// The version of the slot map under which it does.
-        epoch: Epoch,
-    },
-    /// Of the cluster's map.
-    Map {
-        /// Its count of changes.
-        version: Epoch,
-        /// Whether the request was one of them.
-        changed: bool,
-    },
-}
-
-/// Where an answer comes from. Counts, time and epoch are read under one lock with the answer;
-/// leader and term just after.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
-    /// The shard of the key.
-    pub shard: ShardId,
-    /// The node whose state answered.
-    pub node: NodeId,
-    /// The shard's leader, as that node knows it.
-    pub leader: Option<NodeId>,
-    /// The term it leads in.
-    pub term: Term,
-    /// The shard's count of mutations as of the answer.
-    pub applied: Revision,
-    /// The shard's time as of the answer.
-    pub log_time: LogTime,
-    /// The version of the slot map.
-    pub map_epoch: Epoch,
-}
-
-/// The answer to a read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReadAnswer {
-    /// Where it comes from.
-    pub facts: Facts,
-    /// What it promises.
-    pub guarantee: Guarantee,
-    /// What was found, if there is such a key.
-    pub found: Option<Found>,
-}
-
-/// What operations on data answered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutputsAnswer {
-    /// Where it comes from.
-    pub facts: Facts,
-    /// What they promise.
-    pub guarantee: Guarantee,
-    /// The answers; `None`: a watched key had changed, so nothing was done.
-    pub outputs: Option<Vec<Output>>,
-}
-
-/// What a read found.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// What the key holds.
-    pub held: Held,
-    /// The key's revision.
-    pub revision: Revision,
-    /// What is left of its time to live, if it has one. At least 1 ms.
-    pub expires_in: Option<TtlMs>,
-}
-
-impl Found {
-    /// Returns the plain value, if it is one.
-    pub fn value(&self) -> Option<&Value> {
-        if let Held::Value(value) = &self.held { Some(value) } else { None }
-    }
-}
-
-/// The answer to a write.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WriteAnswer {
-    /// Where it comes from. `facts.applied` is the count right after this very command.
-    pub facts: Facts,
-    /// What came of it.
-    pub result: WriteResult,
-    /// Where its time went, if the shard is led by the node that was asked.
-    pub stages: Option<Stages>,
-}
-
-/// What a write took at its leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stages {
-    /// Until it was part of an entry.
-    pub queue: Duration,
-    /// From then until a majority had it on disk, and it was applied.
-    pub commit: Duration,
-}
-
-/// What came of a write that reached the state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WriteResult {
-    /// The value was stored.
-    Stored {
-        /// Whether there was no such key before.
-        created: bool,
-        /// The key's revision now.
-        revision: Revision,
-        /// What is left of its time to live, if it has one.
-        expires_in: Option<TtlMs>,
-    },
-    /// There is no such key any more.
-    Deleted {
-        /// Whether there was one before.
-        existed: bool,
-        /// The count after the deletion: higher than any revision that the key had.
-        revision: Revision,
-    },
-    /// The sum was stored.
-    Counted {
-        /// The sum.
-        value: i64,
-        /// Whether there was no such key before.
-        created: bool,
-        /// The key's revision now.
-        revision: Revision,
-        /// What is left of its time to live, if it has one.
-        expires_in: Option<TtlMs>,
-    },
-    /// There is no such sum: this attempt changed nothing.
-    Uncounted(Uncounted),
-    /// The transaction was carried out. `facts.applied` is the revision of what it wrote.
-    Transacted(Box<Transacted>),
-    /// A step of the transaction could not be: this attempt changed nothing.
-    Aborted(Aborted),
-    /// What each operation answered; `None`: a watched key had changed, so nothing was done.
-    Outputs(Option<Vec<Output>>),
-    /// The condition did not hold: this attempt changed nothing.
-    ConditionFailed {
-        /// The key's revision, if there is such a key.
-        current: Option<Revision>,
-    },
-}
-
 /// Why a request has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
@@ -266,7 +46,7 @@ pub enum RequestError {
     Unknown(UnknownOutcome),
     /// Not applied: another node leads the shard, and the [`Route`] forbids forwarding.
     #[error("{0}")]
-    Elsewhere(Elsewhere),
+    Redirect(Redirect),
 }
 
 /// Why a request was turned away.
@@ -561,7 +341,7 @@ pub enum Route {
 /// Where a request should go that was not forwarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("shard {shard} is not led here, and forwarding was not allowed")]
-pub struct Elsewhere {
+pub struct Redirect {
     /// The shard of the key.
     pub shard: ShardId,
     /// Its leader, or a node that has a replica of it.
@@ -580,20 +360,9 @@ pub struct Page {
     /// The last key up to which this is all there is. `None`: there are no more.
     pub upto: Option<Bytes>,
     /// Where it comes from, by shard.
-    pub facts: Vec<Facts>,
-    /// How old what a shard gave is at most, where the oldest is stale.
+    pub headers: Vec<ResponseHeader>,
+    /// The maximum staleness across shards, if any was stale.
     pub staleness: Option<Duration>,
-}
-
-/// What came of the scan of one shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scanned {
-    /// Where it comes from.
-    pub facts: Facts,
-    /// What it promises.
-    pub guarantee: Guarantee,
-    /// What there is.
-    pub stretch: ScanPage,
 }
 
 /// The parameters of a new cluster.

@@ -71,7 +71,7 @@ impl Machine {
                 break;
             }
             *steps += entry_steps;
-            let Applied { replies, changes } = content.apply_decoded(&committed);
+            let Applied { replies, changes } = content.apply(&committed);
             self.replica.announce(&committed, &content, changes);
             answers.extend(responder.map(|responder| (responder, Replies(replies))));
         }
@@ -87,7 +87,7 @@ impl Machine {
         // Only this task changes the content, so the copy stays current.
         let mut content: Content = replica.read().clone();
         let apply = move || {
-            let Applied { replies, changes } = content.apply_decoded(&committed);
+            let Applied { replies, changes } = content.apply(&committed);
             let before = std::mem::replace(&mut *replica.write(), content.clone());
             replica.announce(&committed, &content, changes);
             Ok::<_, io::Error>((Progress::of(&content), replies, before))

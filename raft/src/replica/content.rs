@@ -97,17 +97,7 @@ impl Committed {
 }
 
 impl Content {
-    /// Decodes and applies an entry, as a start does.
-    pub(super) fn apply(
-        &mut self,
-        id: &RaftLogId,
-        payload: &Payload,
-        stamp: Option<LogTime>,
-    ) -> Result<Applied, Unreadable> {
-        Ok(self.apply_decoded(&Committed::decode(*id, payload.clone(), stamp)?))
-    }
-
-    pub(super) fn apply_decoded(&mut self, committed: &Committed) -> Applied {
+    pub(super) fn apply(&mut self, committed: &Committed) -> Applied {
         if let Change::Membership(membership) = &committed.change {
             self.membership.clone_from(membership);
         }

@@ -45,6 +45,7 @@ pub mod namespaces;
 pub mod network;
 pub mod read;
 mod recency;
+pub mod response;
 pub mod rpc;
 pub mod snapshots;
 pub mod time;

@@ -1,9 +1,7 @@
 //! What a replica counts for each namespace.
 
-use steadfast_state::entry::call::Output;
-
 use super::Shard;
-use super::lookup::{Found, Lookup, Query};
+use super::lookup::Query;
 
 /// The counts of one namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,7 +20,7 @@ pub struct NamespaceCounts {
 
 impl Shard {
     /// Counts a read for the namespaces of its keys: as a hit or miss of the first, and as a use of each.
-    pub fn count_by_namespace(&self, query: &Query, lookup: &Lookup) {
+    pub(super) fn count_by_namespace<Q: Query>(&self, query: &Q, body: &Q::Body) {
         let content = self.content();
         let namespaces = content.state.namespaces();
         if namespaces.is_empty() {
@@ -37,16 +35,8 @@ impl Shard {
                 self.inner.evicting.found_in_namespace(index, key);
             }
         };
-        match (query, &lookup.found) {
-            (Query::Get(key), Found::Value(value)) => count(0, key.as_bytes(), value.is_some()),
-            (Query::Run(calls), Found::Outputs(outputs)) => {
-                for (call, output) in calls.iter().zip(outputs) {
-                    for (position, key) in call.keys().enumerate() {
-                        count(position, key, *output != Output::Nil);
-                    }
-                }
-            }
-            (Query::Get(_) | Query::Run(_), _) => unreachable!("a lookup answers its query"),
+        for (index, is_hit) in Q::hits(body).enumerate() {
+            query.keys(index).enumerate().for_each(|(position, key)| count(position, key, is_hit));
         }
     }
 

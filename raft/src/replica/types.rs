@@ -9,7 +9,7 @@ use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftTypeConfig};
 use steadfast_codec::types::{LogPosition, ReplicaId, Term, Vote};
-use steadfast_state::entry::Reply;
+use steadfast_state::entry::reply::Reply;
 
 use crate::sys::runtime::Runtime;
 

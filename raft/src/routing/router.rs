@@ -19,16 +19,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
+use steadfast_codec::types::{GroupId, NodeId, ShardId};
 use steadfast_state::entry::meta::Phase;
 use tokio::time::Instant;
 
 use super::Router;
-use super::forward::{self, Verdict};
-use super::serve_local::{self, AttemptError};
-use crate::node::api::{
-    Answer, Elsewhere, Operation, Refusal, RequestError, Route, UnknownOutcome,
-};
+use super::forward;
+use super::request::{Attempt, AttemptError, Destination, ShardRequest};
+use crate::node::api::{Redirect, Refusal, RequestError, Route, UnknownOutcome};
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
@@ -63,36 +61,34 @@ pub(crate) struct RouteTarget {
 
 impl Router {
     /// Serves a client's request, here or wherever its shard is led.
-    pub(crate) async fn serve(
+    pub(crate) async fn serve<R: ShardRequest>(
         &self,
-        operation: &Operation,
+        request: &R,
         route: Route,
         deadline: Instant,
-    ) -> Result<Answer, RequestError> {
+    ) -> Result<R::Response, RequestError> {
         let started = Instant::now();
         let (mut told, mut tries, mut pause) = (None, 0, RETRY_MIN);
         let mut full = FullDisks::default();
         loop {
-            let target = self.target(operation);
+            let target = self.target(request.destination());
             let attempt = match (&target.here, route) {
-                (Some(shard), _) if serve_local::takes_any_replica(operation) => {
-                    self.here(shard, operation, deadline).await
+                (Some(shard), _) if request.takes_any_replica() => {
+                    request.serve(self, shard, deadline).await
                 }
                 (_, Route::Redirect | Route::Local) => {
-                    self.here_alone(&target, operation, route, deadline).await
+                    self.here_alone(&target, request, route, deadline).await
                 }
-                (Some(shard), Route::Proxy) => self.at_leader(shard, operation, deadline).await,
+                (Some(shard), Route::Proxy) => self.at_leader(shard, request, deadline).await,
                 (None, Route::Proxy) => {
                     self.refuse_at_once(&target).map_err(RequestError::NotApplied)?;
                     let node = self.node_to_ask(&target, told, tries);
-                    self.at(&target, node, operation, deadline).await
+                    self.at(&target, node, request, deadline).await
                 }
             };
             let leader = match attempt {
                 Ok(answer) => return Ok(answer),
-                Err(AttemptError::Failed(RequestError::Unknown(_))) if operation.only_reads() => {
-                    None
-                }
+                Err(AttemptError::Failed(RequestError::Unknown(_))) if request.only_reads() => None,
                 Err(AttemptError::Failed(RequestError::NotApplied(Refusal::DiskFull { node })))
                     if Instant::now() + RETRY_MAX < deadline
                         && self.expects_handover(&target, node, &mut full) =>
@@ -118,26 +114,6 @@ impl Router {
         }
     }
 
-    /// Serves a request that another node forwarded to this replica.
-    pub(super) async fn serve_forwarded(
-        &self,
-        group: GroupId,
-        operation: &Operation,
-        deadline: Instant,
-    ) -> Verdict {
-        let Some(shard) = self.replicas.of_group(group) else {
-            return Verdict::NotHere { leader: None };
-        };
-        match self.here(&shard, operation, deadline).await {
-            Ok(answer) => Verdict::Answered(answer),
-            Err(AttemptError::Failed(error)) => Verdict::Failed(self.noted(error)),
-            Err(AttemptError::Retry(_)) => {
-                let leader = shard.leadership().leader.map(ReplicaId::node);
-                Verdict::NotHere { leader: leader.filter(|node| *node != shard.me().node()) }
-            }
-        }
-    }
-
     /// Records that the disk of `leader` is full. Returns whether another node may soon take the write.
     fn expects_handover(&self, target: &RouteTarget, leader: NodeId, full: &mut FullDisks) -> bool {
         let Some(record) = target.shard.and_then(|shard| target.table.record(shard)) else {
@@ -157,7 +133,7 @@ impl Router {
     }
 
     /// Passes an error on, and records for the status if this node's memory caused it.
-    fn noted(&self, error: RequestError) -> RequestError {
+    pub(super) fn noted(&self, error: RequestError) -> RequestError {
         if let RequestError::NotApplied(Refusal::MemoryFull { node, .. }) = &error
             && *node == self.ctx.me()
         {
@@ -166,18 +142,11 @@ impl Router {
         error
     }
 
-    pub(crate) fn target(&self, operation: &Operation) -> RouteTarget {
+    pub(crate) fn target(&self, destination: Destination) -> RouteTarget {
         let table = self.ctx.table();
-        let shard = match operation {
-            Operation::Read { query, .. } => {
-                table.shard_of(query.slot().expect("a client's read concerns a key"))
-            }
-            Operation::Write(command) => {
-                table.shard_of(command.slot().expect("a client's command concerns a key"))
-            }
-            Operation::Change { .. } | Operation::Scan { .. } | Operation::MapVersion => {
-                operation.names()
-            }
+        let shard = match destination {
+            Destination::OwnerOf(slot) => table.shard_of(slot),
+            Destination::Shard(shard) => Some(shard),
         };
         let here = shard.and_then(|shard| self.replicas.get(shard));
         RouteTarget { table, shard, here }
@@ -200,44 +169,45 @@ impl Router {
     }
 
     /// Goes to the leader that the replica here knows.
-    async fn at_leader(
+    async fn at_leader<R: ShardRequest>(
         &self,
         shard: &Shard,
-        operation: &Operation,
+        request: &R,
         deadline: Instant,
-    ) -> Result<Answer, AttemptError> {
+    ) -> Attempt<R::Response> {
         match shard.leadership().leader {
-            Some(leader) if leader == shard.me() => self.here(shard, operation, deadline).await,
-            Some(leader) => self.elsewhere(shard.group(), leader.node(), operation, deadline).await,
+            Some(leader) if leader == shard.me() => request.serve(self, shard, deadline).await,
+            Some(leader) => self.elsewhere(shard.group(), leader.node(), request, deadline).await,
             None => Err(AttemptError::Retry(None)),
         }
     }
 
     /// Serves a request that is not to be forwarded, if the replica here leads, or is enough.
-    async fn here_alone(
+    async fn here_alone<R: ShardRequest>(
         &self,
         target: &RouteTarget,
-        operation: &Operation,
+        request: &R,
         route: Route,
         deadline: Instant,
-    ) -> Result<Answer, AttemptError> {
-        match (&target.here, operation) {
-            (Some(shard), _) if shard.leadership().leader == Some(shard.me()) => {
-                return self.here(shard, operation, deadline).await;
+    ) -> Attempt<R::Response> {
+        match &target.here {
+            Some(shard) if shard.leadership().leader == Some(shard.me()) => {
+                return request.serve(self, shard, deadline).await;
             }
-            // A lease is the leader's. This promises as much, and says what it is.
-            (Some(shard), Operation::Read { query, .. }) if route == Route::Local => {
-                return Box::pin(self.read_by_index(shard, query, deadline)).await;
+            Some(shard) if route == Route::Local => {
+                if let Some(read) = request.serve_at_follower(self, shard, deadline) {
+                    return read.await;
+                }
             }
-            (Some(_), _) => {}
-            (None, _) => self.refuse_at_once(target)?,
+            Some(_) => {}
+            None => self.refuse_at_once(target)?,
         }
-        let elsewhere = self.led_elsewhere(target).map(RequestError::Elsewhere);
+        let elsewhere = self.led_elsewhere(target).map(RequestError::Redirect);
         Err(elsewhere.map_or(AttemptError::Retry(None), AttemptError::Failed))
     }
 
     /// Returns where to redirect a request. An unreachable leader may be dead, so it is not named.
-    pub(crate) fn led_elsewhere(&self, target: &RouteTarget) -> Option<Elsewhere> {
+    pub(crate) fn led_elsewhere(&self, target: &RouteTarget) -> Option<Redirect> {
         let shard = target.shard?;
         let (nodes, leads) = match &target.here {
             Some(here) => (vec![here.leadership().leader?.node()], true),
@@ -245,22 +215,22 @@ impl Router {
         };
         nodes.into_iter().find_map(|node| {
             let peer = self.ctx.transport().peer(node).filter(Peer::is_connected)?;
-            Some(Elsewhere { shard, node, leads, http: peer.announced()?.http })
+            Some(Redirect { shard, node, leads, http: peer.announced()?.http })
         })
     }
 
     /// Goes to `node`, for a shard without a replica here.
-    async fn at(
+    async fn at<R: ShardRequest>(
         &self,
         target: &RouteTarget,
         node: Option<NodeId>,
-        operation: &Operation,
+        request: &R,
         deadline: Instant,
-    ) -> Result<Answer, AttemptError> {
+    ) -> Attempt<R::Response> {
         let record = target.shard.and_then(|shard| target.table.record(shard));
         match (record, node) {
             (Some(record), Some(node)) => {
-                self.elsewhere(record.group, node, operation, deadline).await
+                self.elsewhere(record.group, node, request, deadline).await
             }
             (None, _) | (_, None) => Err(AttemptError::Retry(None)),
         }
@@ -278,19 +248,19 @@ impl Router {
         told.or_else(|| nodes.get(tries % nodes.len().max(1)).copied())
     }
 
-    async fn elsewhere(
+    async fn elsewhere<R: ShardRequest>(
         &self,
         group: GroupId,
         node: NodeId,
-        operation: &Operation,
+        request: &R,
         deadline: Instant,
-    ) -> Result<Answer, AttemptError> {
+    ) -> Attempt<R::Response> {
         let started = Instant::now();
         let left = deadline.saturating_duration_since(started);
         let Some(peer) = self.ctx.transport().peer(node) else {
             return Err(AttemptError::Retry(None));
         };
-        let body = forward::encode_request(operation, left);
+        let body = forward::encode_request(request, left);
         let Ok(waiting) = peer.request(Kind::Forward, group, body) else {
             return Err(AttemptError::Retry(None));
         };
@@ -298,22 +268,22 @@ impl Router {
             Ok(Ok(answer)) => answer,
             Ok(Err(NoAnswer::Refused(_))) => return Err(AttemptError::Retry(None)),
             Ok(Err(NoAnswer::Lost { .. })) => {
-                return Err(lost(operation, UnknownOutcome::ConnectionLost { node }));
+                return Err(UnknownOutcome::ConnectionLost { node }.into());
             }
             Err(_elapsed) => {
                 let (shard, waited_ms) = (group.shard, elapsed_ms(started));
-                return Err(lost(operation, UnknownOutcome::Deadline { shard, waited_ms }));
+                return Err(UnknownOutcome::Deadline { shard, waited_ms }.into());
             }
         };
-        match forward::decode_verdict(answer) {
-            Ok(Verdict::Answered(answer)) => {
-                serve_local::arrived(answer, operation, started.elapsed())
+        match forward::decode_verdict(request, answer) {
+            Ok(verdict) => {
+                let mut response = verdict?;
+                request.add_transit(&mut response, started.elapsed())?;
+                Ok(response)
             }
-            Ok(Verdict::NotHere { leader }) => Err(AttemptError::Retry(leader)),
-            Ok(Verdict::Failed(error)) => Err(AttemptError::Failed(error)),
             Err(error) => {
                 tracing::error!(%node, %error, "a verdict cannot be read");
-                Err(lost(operation, UnknownOutcome::ConnectionLost { node }))
+                Err(UnknownOutcome::ConnectionLost { node }.into())
             }
         }
     }
@@ -325,6 +295,11 @@ impl Router {
             None if self.replicas.get(ShardId::META).is_some() => Ok(()),
             Some(_) | None => Err(self.replicas.no_replica()),
         }
+    }
+
+    pub(super) fn halted(&self, shard: &Shard) -> Refusal {
+        let why = shard.halted().unwrap_or_else(|| "it was stopped".into());
+        Refusal::Halted { shard: shard.group().shard, node: self.ctx.me(), why }
     }
 
     /// Says why a request was given up at its deadline.
@@ -341,15 +316,5 @@ impl Router {
             return Refusal::Founding { shard };
         }
         Refusal::NoLeader { shard, waited_ms: elapsed_ms(started) }
-    }
-}
-
-/// Interprets a missing answer: a read is retried, a write's outcome is unknown.
-fn lost(operation: &Operation, unknown: UnknownOutcome) -> AttemptError {
-    match operation {
-        Operation::Read { .. } | Operation::Scan { .. } | Operation::MapVersion => {
-            AttemptError::Retry(None)
-        }
-        Operation::Write(_) | Operation::Change { .. } => unknown.into(),
     }
 }

@@ -12,36 +12,25 @@ use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::sort;
 use steadfast_state::commands::{self, Failure, FailureKind, limit};
-use steadfast_state::entry::Command;
-use steadfast_state::entry::access::Rights;
-use steadfast_state::entry::call::{Batch, Call, Output, Published};
+use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::request::{
+    BatchOptions, Condition, KeyCommand, Predicate, WriteRequest,
+};
 use steadfast_state::permissions::{Denied, Need, Permission};
 use tokio::time::Instant;
 
-use crate::node::api::{
-    Answer, Bound, Consistency, Elsewhere, Guarantee, Operation, OutputsAnswer, Query, Refusal,
-    RequestError, Route, WriteAnswer, WriteResult,
-};
+use crate::node::api::{Bound, Consistency, Redirect, Refusal, RequestError, Route, ShardResponse};
 use crate::replica::Shard;
 use crate::replica::waits::KeyWait;
+use crate::routing::read::ReadRequest;
+use crate::routing::request::Destination;
+use crate::routing::write::KeylessRequest;
 use crate::service::Node;
-use crate::service::pubsub::Interest;
 use crate::sys::runtime;
 
 /// Redis's error for keys in different slots.
 pub const CROSSSLOT: Failure =
     Failure::fixed(FailureKind::CrossSlot, "Keys in request don't hash to the same slot");
-
-/// A key as [`Node::watch`] saw it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watched {
-    /// The key.
-    pub key: Key,
-    /// Its revision; 0 if it was missing.
-    revision: Revision,
-    /// The revision of its shard.
-    since: Revision,
-}
 
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +69,7 @@ pub enum Waiting {
     /// Here: a place in the key's line.
     Here(KeyWait),
     /// No replica is here. Waits are not forwarded: they would tie up the peer connection.
-    Elsewhere(Elsewhere),
+    Elsewhere(Redirect),
 }
 
 impl Node {
@@ -140,82 +129,40 @@ impl Node {
         calls: &mut Vec<Call>,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<OutputsAnswer, RequestError> {
+    ) -> Result<ShardResponse<Vec<Output>>, RequestError> {
+        if calls.iter().any(Call::writes) {
+            let mut batch =
+                WriteRequest::batch(Vec::new(), calls.drain(..), BatchOptions::default());
+            let response = self.write(&mut batch, deadline).await;
+            calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
+            return Ok(response?.map(|it| it.into_outputs().expect("it has no conditions")));
+        }
         self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
-        let rights = self.permit_calls(calls)?;
-        let taken = std::mem::take(calls);
-        let operation = if taken.iter().any(Call::writes) {
-            Operation::Write(Command::Run(self.batch(taken, rights).into()))
-        } else {
-            Operation::Read { query: Query::Run(taken), consistency }
-        };
-        let answer = self.inner.router.serve(&operation, self.route, deadline).await;
-        if let Operation::Write(Command::Run(batch)) = operation {
-            *calls = batch.calls;
-        } else if let Operation::Read { query: Query::Run(taken), .. } = operation {
-            *calls = taken;
-        }
-        Ok(self.published(outputs(answer?)).await)
+        self.permit(|rights| calls.iter().try_for_each(|call| rights.check_call(call)))?;
+        let read = ReadRequest { query: std::mem::take(calls), consistency };
+        let response = self.inner.router.serve(&read, self.route, deadline).await;
+        *calls = read.query;
+        response
     }
 
-    /// Checks calls against the caller's rights, and returns those if scripts need them at the leader.
-    fn permit_calls(&self, calls: &[Call]) -> Result<Option<Rights>, Denied> {
-        let checked = self.permit(|rights| {
-            calls.iter().try_for_each(|call| rights.check_call(call))?;
-            Ok(calls.iter().any(|call| call.script().is_some()).then(|| rights.clone()))
-        });
-        checked.map(Option::flatten)
-    }
-
-    /// Publishes the messages of scripts, and returns the answers without them.
-    async fn published(&self, mut answer: OutputsAnswer) -> OutputsAnswer {
-        for output in answer.outputs.iter_mut().flatten() {
-            if output.failed_with(FailureKind::NoPermission) {
-                self.report(&Denied::Key("EVAL"));
-            }
-            let Output::Publishing(script, messages) = output else { continue };
-            for Published { is_sharded, channel, payload } in messages {
-                let to = if *is_sharded { Interest::ShardChannel } else { Interest::Channel };
-                self.publish(to, channel, payload).await.expect("its name was checked");
-            }
-            *output = std::mem::replace(script, Output::Nil);
-        }
-        answer
-    }
-
-    /// Runs calls unless a watched key has another revision by then. Revision 0 means absent.
-    pub async fn run_if(
-        &self,
-        watched: Vec<(Key, Revision)>,
-        calls: Vec<Call>,
-        deadline: Instant,
-    ) -> Result<OutputsAnswer, RequestError> {
-        self.write_batch(calls, |batch| Batch { watched, ..batch }, deadline).await
-    }
-
-    /// Reads the version of a key for [`Node::transact`], linearizably.
-    pub async fn watch_key(&self, key: Key, deadline: Instant) -> Result<Watched, RequestError> {
+    /// Reads a key linearizably, and returns the condition that it stays as it is.
+    pub async fn watch_key(&self, key: Key, deadline: Instant) -> Result<Condition, RequestError> {
         let read = self.get(key.clone(), Consistency::Linearizable, deadline).await?;
-        let revision = read.found.map_or(Revision(0), |found| found.revision);
-        Ok(Watched { key, revision, since: read.facts.applied })
+        let revision = read.body.map_or(Revision(0), |found| found.revision);
+        let since = Some(read.header.applied);
+        Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
     }
 
     /// Runs calls of one shard as `EXEC` does: unless a watched key has changed, even if it was changed back.
     pub async fn transact(
         &self,
-        watched: Vec<Watched>,
+        watched: Vec<Condition>,
         calls: Vec<Call>,
         deadline: Instant,
     ) -> Result<Transacted, RequestError> {
-        let watched_since = watched.iter().map(|it| it.since).collect();
-        let watched = watched.into_iter().map(|it| (it.key, it.revision)).collect();
-        let complete = |batch: Batch| {
-            if batch.release < Release::V0_3 {
-                return Batch { watched, ..batch };
-            }
-            Batch { watched, watched_since, is_transaction: true, ..batch }
-        };
-        Ok(match self.write_batch(calls, complete, deadline).await?.outputs {
+        let options = BatchOptions { is_transaction: true, ..BatchOptions::default() };
+        let mut batch = WriteRequest::batch(watched, calls, options);
+        Ok(match self.write(&mut batch, deadline).await?.body.into_outputs() {
             None => Transacted::WatchedKeyChanged,
             Some(outputs) => {
                 limit::aborted(&outputs).map_or(Transacted::Ran(outputs), Transacted::Aborted)
@@ -226,36 +173,6 @@ impl Node {
     /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.
     pub fn aborts_transactions(&self) -> bool {
         Release::V0_3 <= self.release()
-    }
-
-    /// Returns the release that all nodes run, as far as this one knows.
-    fn release(&self) -> Release {
-        self.inner.ctx.table().meta().release()
-    }
-
-    async fn write_batch(
-        &self,
-        calls: Vec<Call>,
-        complete: impl FnOnce(Batch) -> Batch,
-        deadline: Instant,
-    ) -> Result<OutputsAnswer, RequestError> {
-        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
-        let rights = self.permit_calls(&calls)?;
-        let operation = Operation::Write(Command::Run(complete(self.batch(calls, rights)).into()));
-        let answer = self.inner.router.serve(&operation, self.route, deadline).await?;
-        Ok(self.published(outputs(answer)).await)
-    }
-
-    fn batch(&self, calls: Vec<Call>, script_rights: Option<Rights>) -> Batch {
-        Batch {
-            release: self.release(),
-            output_bytes_max: u32::try_from(limits::ANSWER_BYTES_MAX).expect("a few MiB"),
-            visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
-            seed: runtime::random().random(),
-            calls,
-            script_rights,
-            ..Batch::default()
-        }
     }
 
     /// Deletes the keys with `prefix`, in one step on each shard. While a node still runs 0.2 it takes many, until no key
@@ -380,10 +297,11 @@ impl Node {
     ) -> Result<Output, RequestError> {
         let (operation, _) =
             commands::Operation::named(operation.name.as_bytes()).expect("it is listed");
-        let command = Command::Run(self.batch(vec![Call { operation, words }], None).into());
-        let operation = Operation::Change { shard, command };
-        let answer = Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
-        let answered = outputs(answer).outputs.and_then(|mut outputs| outputs.pop());
+        let calls = [Call { operation, words }];
+        let request = WriteRequest::batch(Vec::new(), calls, self.batch_options());
+        let request = KeylessRequest { shard, request };
+        let response = Box::pin(self.inner.router.serve(&request, self.route, deadline)).await?;
+        let answered = response.body.into_outputs().and_then(|mut outputs| outputs.pop());
         Ok(answered.expect("one call has one answer"))
     }
 
@@ -399,9 +317,7 @@ impl Node {
     }
 
     fn place(&self, key: &Key, is_requests: bool) -> Result<Waiting, RequestError> {
-        let consistency = Consistency::Linearizable;
-        let read = Operation::Read { query: Query::Get(key.clone()), consistency };
-        let target = self.inner.router.target(&read);
+        let target = self.inner.router.target(Destination::OwnerOf(Slot::of(key)));
         let refuse = |refusal: Refusal| RequestError::NotApplied(refusal);
         if let Some(here) = &target.here {
             let waiting =
@@ -419,19 +335,5 @@ impl Node {
         let shard = target.shard.unwrap_or(ShardId::META);
         let elsewhere = self.inner.router.led_elsewhere(&target).map(Waiting::Elsewhere);
         elsewhere.ok_or_else(|| refuse(Refusal::NoLeader { shard, waited_ms: 0 }))
-    }
-}
-
-fn outputs(answer: Answer) -> OutputsAnswer {
-    match answer {
-        Answer::Outputs(answer) => answer,
-        Answer::Write(WriteAnswer { facts, result: WriteResult::Outputs(outputs), .. }) => {
-            OutputsAnswer { facts, guarantee: Guarantee::Linearizable, outputs }
-        }
-        Answer::Write(_)
-        | Answer::Read(_)
-        | Answer::Scanned(_)
-        | Answer::Owned { .. }
-        | Answer::Map { .. } => unreachable!("operations are answered with outputs"),
     }
 }

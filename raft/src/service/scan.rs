@@ -18,10 +18,9 @@ use steadfast_codec::types::ShardId;
 use steadfast_state::permissions::{Denied, Permission};
 use tokio::time::Instant;
 
-use crate::node::api::{
-    Answer, Consistency, Facts, Guarantee, Operation, Page, RequestError, Scanned,
-};
-use crate::replica::read::scan::{Listed, Scan};
+use crate::node::api::{Consistency, Guarantee, Page, RequestError, ResponseHeader, ShardResponse};
+use crate::replica::read::scan::{Listed, Scan, ScanPage};
+use crate::routing::read::ScanRequest;
 use crate::service::Node;
 
 impl Node {
@@ -32,7 +31,7 @@ impl Node {
         &self,
         scan: Scan,
         consistency: Consistency,
-        seen: &[Facts],
+        seen: &[ResponseHeader],
         deadline: Instant,
     ) -> Result<Page, RequestError> {
         let permission = if scan.values { Permission::DUMP } else { Permission::SCAN };
@@ -70,18 +69,16 @@ impl Node {
         scan: Scan,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<Scanned, RequestError> {
-        let operation = Operation::Scan { shard, scan, consistency };
-        let answer = Box::pin(self.inner.router.serve(&operation, self.route, deadline)).await?;
-        let Answer::Scanned(scanned) = answer else { unreachable!("it was a scan") };
-        Ok(*scanned)
+    ) -> Result<ShardResponse<ScanPage>, RequestError> {
+        let request = ScanRequest { shard, scan, consistency };
+        Box::pin(self.inner.router.serve(&request, self.route, deadline)).await
     }
 
     async fn page(
         &self,
         scan: Scan,
         consistency: Consistency,
-        seen: &[Facts],
+        seen: &[ResponseHeader],
         deadline: Instant,
     ) -> Result<Page, RequestError> {
         let shards = self.asked_shards().map_err(RequestError::NotApplied)?;
@@ -101,12 +98,12 @@ impl Node {
         let (short, mut scanned): (Vec<_>, Vec<_>) = first.into_iter().partition(|it| {
             let ends_early = |upto| last.as_ref().is_none_or(|last| upto < last);
             likely < scan.keys_max
-                && it.stretch.keys.len() == likely as usize
-                && it.stretch.upto.as_ref().is_some_and(ends_early)
+                && it.body.keys.len() == likely as usize
+                && it.body.upto.as_ref().is_some_and(ends_early)
         });
-        let again = short.into_iter().map(|it| ask(it.facts.shard, scan.keys_max));
+        let again = short.into_iter().map(|it| ask(it.header.shard, scan.keys_max));
         scanned.extend(try_join_all(again).await?);
-        scanned.sort_by_key(|it| it.facts.shard);
+        scanned.sort_by_key(|it| it.header.shard);
         Ok(merge(scanned, keys_max))
     }
 }
@@ -118,17 +115,17 @@ fn likely_share(keys_max: u32, shards: usize) -> u32 {
 }
 
 /// Returns the `n`th least key, counting from 1, if there are so many.
-fn nth_key(scanned: &[Scanned], n: usize) -> Option<Bytes> {
-    let mut keys: Vec<_> = scanned.iter().flat_map(|it| &it.stretch.keys).collect();
+fn nth_key(scanned: &[ShardResponse<ScanPage>], n: usize) -> Option<Bytes> {
+    let mut keys: Vec<_> = scanned.iter().flat_map(|it| &it.body.keys).collect();
     let index = n.checked_sub(1).filter(|index| *index < keys.len())?;
     Some(keys.select_nth_unstable_by(index, |one, other| one.key.cmp(&other.key)).1.key.clone())
 }
 
 /// Makes a stale read at least as new as an earlier one.
-fn not_before(consistency: Consistency, seen: Option<&Facts>) -> Consistency {
+fn not_before(consistency: Consistency, seen: Option<&ResponseHeader>) -> Consistency {
     match consistency {
         Consistency::Stale { max_staleness, min_applied } => {
-            let min_applied = min_applied.max(seen.map(|facts| facts.applied));
+            let min_applied = min_applied.max(seen.map(|header| header.applied));
             Consistency::Stale { max_staleness, min_applied }
         }
         Consistency::Linearizable | Consistency::Lease => consistency,
@@ -136,15 +133,15 @@ fn not_before(consistency: Consistency, seen: Option<&Facts>) -> Consistency {
 }
 
 /// Merges what the shards said, as far as all of them have looked.
-fn merge(scanned: Vec<Scanned>, keys_max: usize) -> Page {
-    let horizon = scanned.iter().filter_map(|it| it.stretch.upto.clone()).min();
-    let (mut facts, mut all, mut staleness) = (Vec::new(), BTreeMap::new(), None);
+fn merge(scanned: Vec<ShardResponse<ScanPage>>, keys_max: usize) -> Page {
+    let horizon = scanned.iter().filter_map(|it| it.body.upto.clone()).min();
+    let (mut headers, mut all, mut staleness) = (Vec::new(), BTreeMap::new(), None);
     for it in scanned {
-        facts.push(it.facts);
+        headers.push(it.header);
         if let Guarantee::Stale { staleness: one } = it.guarantee {
             staleness = staleness.max(Some(one));
         }
-        all.extend(it.stretch.keys.into_iter().map(|listed| (listed.key.clone(), listed)));
+        all.extend(it.body.keys.into_iter().map(|listed| (listed.key.clone(), listed)));
     }
     let mut keys: Vec<Listed> = all
         .into_values()
@@ -155,7 +152,7 @@ fn merge(scanned: Vec<Scanned>, keys_max: usize) -> Page {
         keys.truncate(keys_max);
         upto = keys.last().map(|listed| listed.key.clone());
     }
-    Page { keys, upto, facts, staleness }
+    Page { keys, upto, headers, staleness }
 }
 
 #[cfg(test)]
@@ -165,9 +162,8 @@ mod tests {
     use steadfast_state::keyspace::collection::Kind;
 
     use super::*;
-    use crate::replica::read::scan::ScanPage;
 
-    fn scanned(keys: &[&'static str], upto: Option<&'static str>) -> Scanned {
+    fn scanned(keys: &[&'static str], upto: Option<&'static str>) -> ShardResponse<ScanPage> {
         let listed = |key: &&'static str| Listed {
             key: Bytes::from_static(key.as_bytes()),
             kind: Kind::String,
@@ -175,7 +171,7 @@ mod tests {
             revision: Revision(1),
             expires_in: None,
         };
-        let facts = Facts {
+        let header = ResponseHeader {
             shard: ShardId(1),
             node: NodeId(1),
             leader: None,
@@ -184,18 +180,23 @@ mod tests {
             log_time: LogTime(1),
             map_epoch: Epoch(1),
         };
-        let stretch = ScanPage {
+        let page = ScanPage {
             keys: keys.iter().map(listed).collect(),
             upto: upto.map(|key| Bytes::from_static(key.as_bytes())),
             applied: Revision(1),
             log_time: LogTime(1),
             epoch: Epoch(1),
         };
-        Scanned { facts, guarantee: Guarantee::Linearizable, stretch }
+        ShardResponse::new(header, Guarantee::Linearizable, page)
     }
 
     #[track_caller]
-    fn check(scanned: Vec<Scanned>, keys_max: usize, expected: &[&str], upto: Option<&str>) {
+    fn check(
+        scanned: Vec<ShardResponse<ScanPage>>,
+        keys_max: usize,
+        expected: &[&str],
+        upto: Option<&str>,
+    ) {
         let page = merge(scanned, keys_max);
         let keys: Vec<_> = page.keys.iter().map(|listed| &listed.key[..]).collect();
         assert_eq!(keys, expected.iter().map(|key| key.as_bytes()).collect::<Vec<_>>());

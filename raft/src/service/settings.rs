@@ -20,9 +20,11 @@ use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{NamespaceError, Namespaces};
 use tokio::time::{Instant, sleep};
 
-use crate::node::api::{NodeFacts, Operation, Refusal, RequestError, Route, UnknownOutcome};
+use crate::node::api::{NodeFacts, Refusal, RequestError, Route, UnknownOutcome};
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
+use crate::routing::read::MapVersionRequest;
+use crate::routing::write::ChangeRequest;
 use crate::service::{Inner, Node};
 
 /// How often the peers' reports are polled.
@@ -145,7 +147,7 @@ impl Node {
 
     /// Returns a map that has every change of settings that was acknowledged before.
     async fn newest_settings(&self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
-        let (version, _) = self.inner.router.ask_meta(&Operation::MapVersion, deadline).await?;
+        let version = self.inner.router.serve(&MapVersionRequest, Route::Proxy, deadline).await?;
         if self.inner.router.wait_for_map(version, deadline).await {
             return Ok(self.inner.ctx.table());
         }
@@ -228,7 +230,7 @@ async fn copy_namespaces(
     let command = Command::Meta(MetaCommand::Namespaces(namespaces.per_shard(data_shards).into()));
     let started = Instant::now();
     let copies = shards.into_iter().map(|shard| {
-        let change = Operation::Change { shard, command: command.clone() };
+        let change = ChangeRequest { shard, command: command.clone() };
         async move {
             inner.router.serve(&change, Route::Proxy, deadline).await.map(drop).map_err(|error| {
                 tracing::info!(%shard, %error, "the shard lacks the latest namespaces");

@@ -23,7 +23,7 @@ use steadfast_codec::{Decode, Encode, LIST32, Optional, layout};
 use steadfast_state::permissions::{Denied, Permission};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::api::{Collection, Facts, ItemPage, Kind};
+use crate::node::api::{Collection, ItemPage, Kind, ResponseHeader};
 use crate::node::context::Context;
 use crate::node::replicas::Replicas;
 use crate::service::Node;
@@ -124,7 +124,7 @@ impl Node {
     pub async fn view(
         &self,
         key: Key,
-        seen: &Facts,
+        seen: &ResponseHeader,
         deadline: Instant,
     ) -> Result<Option<View>, ViewError> {
         self.permit(|rights| rights.check(&Permission::DUMP, [key.as_bytes()]))?;

@@ -97,7 +97,7 @@ impl Walk {
             };
             let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
             let scanned = self.node.scan_shard(shard, scan, Consistency::Linearizable, deadline);
-            let page = scanned.await?.stretch;
+            let page = scanned.await?.body;
             let is_full = page.keys.len() == asked;
             keys.extend(page.keys);
             self.from = match page.upto {

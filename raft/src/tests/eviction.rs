@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Key, NodeId, ShardId, TtlMs, Value};
 use steadfast_state::commands::Operation;
 use steadfast_state::entry::eviction::Policy;
-use steadfast_state::entry::{Command, Condition};
+use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -29,7 +29,7 @@ pub(super) async fn put(
 ) -> Result<(), RequestError> {
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let value = Value::try_from(value).expect("the value is short");
-    let put = Command::Put { key, value, ttl: ttl.map(TtlMs), condition: Condition::Always };
+    let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: ttl.map(TtlMs) });
     host.node.write(put, Instant::now() + PATIENCE).await.map(drop)
 }
 

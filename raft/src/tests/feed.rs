@@ -10,7 +10,7 @@ async fn open(host: &Host, after: Option<&str>) -> Watch {
 /// Writes a key, and returns how [`drain`] shows that.
 async fn write(host: &Host, key: &str) -> String {
     let answer = host.node.write(put(key, 1), Instant::now() + PATIENCE).await.expect("it serves");
-    format!("{} {:03} {key}", answer.facts.shard, answer.facts.applied.0)
+    format!("{} {:03} {key}", answer.header.shard, answer.header.applied.0)
 }
 
 fn show(item: Item) -> String {

@@ -4,13 +4,16 @@ use std::sync::atomic::AtomicUsize;
 
 use steadfast_codec::limits::ENTRY_BYTES_MAX;
 use steadfast_codec::types::Revision;
-use steadfast_state::entry::transaction::{Step, Transaction};
+use steadfast_state::entry::Command;
+use steadfast_state::entry::reply::KeyResult;
 
 use super::reads::{LEASE, Machine, key, with_cluster};
 use super::*;
 use crate::node::api::{Bound, UnknownOutcome};
 use crate::replica::waits::KeyWait;
 use crate::routing::forward;
+use crate::routing::read::MapVersionRequest;
+use crate::routing::write::ChangeRequest;
 use crate::service::call::Waiting;
 
 #[test]
@@ -31,7 +34,8 @@ fn forwarded_writes_are_proposed_in_order() {
             let mut newest = 0;
             for answer in futures_util::future::join_all(writes).await {
                 let answer = answer.expect("it is stored");
-                let WriteResult::Stored { revision, .. } = answer.result else { panic!("a put") };
+                assert!(matches!(answer.body.results(), [KeyResult::Stored { .. }]));
+                let revision = answer.header.applied;
                 assert!(newest < revision.0, "{newest} before {revision}");
                 newest = revision.0;
             }
@@ -46,7 +50,7 @@ fn a_request_that_was_forwarded_twice_is_refused() {
     with_hosts(3, |hosts, _fabric| async move {
         let (leader, follower) = founded(&hosts).await;
         let left = Duration::from_secs(1);
-        let mut body = forward::encode_request(&Operation::Write(put("k", 1)), left).to_vec();
+        let mut body = forward::encode_request(&put("k", 1), left).to_vec();
         assert_eq!(body[1], 1, "the hop count comes second");
         body[1] = 2;
         let node = hosts[leader].node.inner.ctx.me();
@@ -66,9 +70,12 @@ fn a_change_that_names_another_shard_than_its_frame_is_refused() {
         let node = hosts[leader].node.inner.ctx.me();
         let peer = hosts[follower].node.inner.ctx.transport().peer(node).expect("it is a peer");
         let command = Command::Own { slots: Vec::new(), epoch: Epoch(9) };
-        let change = |shard| Operation::Change { shard, command: command.clone() };
-        for operation in [change(ShardId::META), change(ShardId(2)), Operation::MapVersion] {
-            let body = forward::encode_request(&operation, Duration::from_secs(1));
+        let left = Duration::from_secs(1);
+        let change = |shard| {
+            forward::encode_request(&ChangeRequest { shard, command: command.clone() }, left)
+        };
+        let version = forward::encode_request(&MapVersionRequest, left);
+        for body in [change(ShardId::META), change(ShardId(2)), version] {
             let asked = peer.request(Kind::Forward, GroupId::first(SHARD), body);
             let refused = asked.expect("they are connected").await.expect_err("not for it");
             let NoAnswer::Refused(refused) = refused else { panic!("{refused}") };
@@ -110,19 +117,19 @@ fn a_transaction_that_only_reads_is_never_in_doubt() {
         let others = (0..3).filter(|host| *host != leader);
         others.for_each(|host| fabric.partition(&format!("m{leader}"), &format!("m{host}")));
         let key = Key::try_from(Bytes::from("k")).expect("the key is short");
-        let ask = async |step: Step| {
-            let transaction = Transaction { then: vec![step], ..Transaction::default() };
+        let ask = async |step: KeyCommand| {
+            let transaction = WriteRequest::transaction(Vec::new(), vec![step], Vec::new(), 0);
             let deadline = Instant::now() + Duration::from_millis(100);
-            hosts[leader].node.write(Command::Transact(Box::new(transaction)), deadline).await
+            hosts[leader].node.write(transaction, deadline).await
         };
-        let read = ask(Step::Get { key: key.clone() }).await.expect_err("nobody confirms it");
+        let read = ask(KeyCommand::Get(key.clone())).await.expect_err("nobody confirms it");
         assert!(matches!(read, RequestError::NotApplied(_)), "{read}");
         fabric.heal_all();
         get(&hosts[leader], "k").await;
         (0..3)
             .filter(|host| *host != leader)
             .for_each(|host| fabric.partition(&format!("m{leader}"), &format!("m{host}")));
-        let written = ask(Step::Delete { key }).await.expect_err("nobody confirms it");
+        let written = ask(KeyCommand::Delete(key)).await.expect_err("nobody confirms it");
         assert!(
             matches!(written, RequestError::Unknown(UnknownOutcome::Deadline { .. })),
             "{written}"
@@ -140,8 +147,8 @@ fn a_request_that_is_not_to_be_forwarded_learns_who_leads() {
             let [here, there] = [leader, follower].map(|host| hosts[host].node.via(route));
             here.write(put("k", 1), deadline()).await.expect("it leads");
             let http = format!("http://m{leader}:7301");
-            let expected = Elsewhere { shard: SHARD, node: led_by, leads: true, http };
-            let expected = RequestError::Elsewhere(expected);
+            let expected = Redirect { shard: SHARD, node: led_by, leads: true, http };
+            let expected = RequestError::Redirect(expected);
             let before = get(&hosts[leader], "k").await;
             assert_eq!(there.write(put("k", 2), deadline()).await, Err(expected.clone()));
             let key = Key::try_from(Bytes::from("k")).expect("the key is short");
@@ -149,7 +156,7 @@ fn a_request_that_is_not_to_be_forwarded_learns_who_leads() {
             match route {
                 Route::Local => {
                     let read = read.expect("a replica is enough");
-                    assert_eq!(read.facts.node, hosts[follower].node.inner.ctx.me());
+                    assert_eq!(read.header.node, hosts[follower].node.inner.ctx.me());
                 }
                 Route::Proxy | Route::Redirect => assert_eq!(read, Err(expected)),
             }
@@ -157,7 +164,7 @@ fn a_request_that_is_not_to_be_forwarded_learns_who_leads() {
             let key = Key::try_from(Bytes::from("k")).expect("the key is short");
             let stale = Consistency::Stale { max_staleness: None, min_applied: None };
             let stale = there.get(key, stale, deadline()).await.expect("any replica takes it");
-            assert_eq!(stale.facts.node, hosts[follower].node.inner.ctx.me());
+            assert_eq!(stale.header.node, hosts[follower].node.inner.ctx.me());
         }
     });
 }
@@ -185,14 +192,14 @@ fn a_node_without_a_replica_names_one_that_has_it() {
                         let local = hosts[at].node.via(Route::Local);
                         let deadline = Instant::now() + PATIENCE;
                         let read = local.get(key, Consistency::Linearizable, deadline).await;
-                        let turned_away = matches!(read, Err(RequestError::Elsewhere(_)));
+                        let turned_away = matches!(read, Err(RequestError::Redirect(_)));
                         assert!(turned_away, "there is nothing to read from: {read:?}");
                     }
                 }
                 let node = hosts[at].node.via(Route::Redirect);
                 match node.write(put(&name, 1), Instant::now() + PATIENCE).await {
                     Ok(_) => break,
-                    Err(RequestError::Elsewhere(Elsewhere { shard, node, leads, .. })) => {
+                    Err(RequestError::Redirect(Redirect { shard, node, leads, .. })) => {
                         assert_eq!(leads, hosts[at].node.inner.replicas.get(shard).is_some());
                         named += usize::from(!leads);
                         at = hosts
@@ -220,7 +227,7 @@ fn a_request_that_is_not_to_be_forwarded_waits_for_a_leader() {
         let deadline = Instant::now() + PATIENCE;
         match node.via(Route::Redirect).write(put("k", 1), deadline).await {
             Ok(_) => {}
-            Err(RequestError::Elsewhere(Elsewhere { node: now, .. })) => {
+            Err(RequestError::Redirect(Redirect { node: now, .. })) => {
                 assert_ne!(now, hosts[leader].node.inner.ctx.me());
             }
             Err(other) => panic!("{other}"),
@@ -245,7 +252,7 @@ const KILLS: u64 = 12;
 async fn fill(host: &Host, number: usize, bytes: usize) -> Result<(), String> {
     let key = Key::try_from(Bytes::from(format!("key {}", number % 50))).expect("it is short");
     let value = Value::try_from(Bytes::from(vec![7; bytes])).expect("the value is short");
-    let put = Command::Put { key, value, ttl: None, condition: Condition::Always };
+    let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
     let written = host.node.write(put, Instant::now() + Duration::from_secs(1)).await;
     written.map(drop).map_err(|error| format!("write {number}: {error:?}"))
 }
@@ -391,7 +398,7 @@ fn key_wait_wakes_at_any_replica_only_on_changes_of_its_key() {
             woken.is_ok()
         };
         let places = [place(&a), place(&b), place(&b)];
-        let write = async |command| {
+        let write = async |command: WriteRequest| {
             a.node().write(command, Instant::now() + PATIENCE).await.expect("it leads");
         };
         write(put("other", 1)).await;
@@ -403,15 +410,17 @@ fn key_wait_wakes_at_any_replica_only_on_changes_of_its_key() {
             assert!(woken(place).await, "it changed");
             assert!(!woken(place).await, "once");
         }
-        write(Command::Delete { key: key(), condition: Condition::RevisionIs(Revision(0)) }).await;
+        write(WriteRequest::single(
+            KeyCommand::Delete(key()),
+            Some(Predicate::RevisionIs(Revision(0))),
+        ))
+        .await;
         assert!(!woken(&places[1]).await, "nothing came of it");
-        write(Command::Delete { key: key(), condition: Condition::Always }).await;
+        write(KeyCommand::Delete(key()).into()).await;
         assert!(woken(&places[1]).await, "it is gone");
-        let Command::Put { value, .. } = put("key", 2) else { panic!("it is a put") };
-        let step = Step::Put { key: key(), value, ttl: None };
-        let then = vec![step];
-        let transaction = Transaction { then, ..Transaction::default() };
-        write(Command::Transact(Box::new(transaction))).await;
+        let transaction =
+            WriteRequest::transaction(Vec::new(), put("key", 2).commands.into_vec(), Vec::new(), 0);
+        write(transaction).await;
         assert!(woken(&places[1]).await, "it is back");
     });
 }

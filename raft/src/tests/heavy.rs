@@ -14,7 +14,7 @@ async fn run(host: &Host, command: &str) -> Output {
     let call = host.node.parse(&words.next().unwrap(), words.collect()).unwrap();
     let (mut calls, deadline) = (vec![call], Instant::now() + PATIENCE);
     let answer = host.node.run(&mut calls, Consistency::default(), deadline).await.unwrap();
-    answer.outputs.unwrap().remove(0)
+    answer.body[0].clone()
 }
 
 /// Returns the arguments of `MSET` for so many keys with this prefix.

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Epoch, GroupId, Key, LogPosition, NodeId, ShardId, Value};
 use steadfast_state::entry::meta::Phase;
-use steadfast_state::entry::{Command, Condition};
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::membership::changes;
 use crate::node::api::{
-    Consistency, Elsewhere, InitAnswer, InitError, InitRequest, Operation, ReadAnswer, Refusal,
-    RequestError, Route, WriteAnswer, WriteResult,
+    Consistency, InitAnswer, InitError, InitRequest, Redirect, Refusal, RequestError, Route,
+    ShardResponse,
 };
 use crate::node::*;
 use crate::service::Node;
@@ -367,10 +368,10 @@ impl Host {
         self.node.init(request(hosts), Instant::now() + PATIENCE).await
     }
 
-    async fn put(&self, number: usize) -> Result<WriteAnswer, RequestError> {
+    async fn put(&self, number: usize) -> Result<ShardResponse<WriteResult>, RequestError> {
         let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("the key is short");
         let value = Value::try_from(Bytes::from(vec![7; 1000])).expect("the value is short");
-        let put = Command::Put { key, value, ttl: None, condition: Condition::Always };
+        let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
         self.node.write(put, Instant::now() + PATIENCE).await
     }
 
@@ -394,19 +395,17 @@ async fn founded(hosts: &[Host]) -> (usize, usize) {
     (leader, (leader + 1) % hosts.len())
 }
 
-pub(crate) fn put(name: &str, value: usize) -> Command {
+pub(crate) fn put(name: &str, value: usize) -> WriteRequest {
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let value = Value::try_from(Bytes::from(value.to_string())).expect("the value is short");
-    Command::Put { key, value, ttl: None, condition: Condition::Always }
+    WriteRequest::from(KeyCommand::Put { key, value, ttl: None })
 }
 
 async fn get(host: &Host, name: &str) -> Option<Bytes> {
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let deadline = Instant::now() + PATIENCE;
     let read = host.node.get(key, Consistency::Linearizable, deadline).await;
-    read.expect("it is read")
-        .found
-        .map(|found| found.value().expect("a value").clone().into_bytes())
+    read.expect("it is read").body.map(|found| found.value().expect("a value").clone().into_bytes())
 }
 
 /// All groups of a cluster with so many shards beside the meta shard.
@@ -419,7 +418,7 @@ async fn every_shard_serves(hosts: &[Host], shards: u32) {
     let mut met = std::collections::BTreeSet::new();
     for number in 0..10 * shards as usize {
         let host = &hosts[number % hosts.len()];
-        met.insert(host.put(number).await.expect("it serves").facts.shard);
+        met.insert(host.put(number).await.expect("it serves").header.shard);
     }
     assert!(met.into_iter().eq((1..=shards).map(ShardId)), "every shard has keys");
 }

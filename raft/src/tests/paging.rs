@@ -167,7 +167,7 @@ async fn push(host: &Host) -> Vec<Bytes> {
 async fn view(host: &Host) -> Result<Option<View>, ViewError> {
     let key = Key::try_from(QUEUE).unwrap();
     let read = host.node.get(key.clone(), Consistency::Linearizable, soon()).await.unwrap();
-    host.node.view(key, &read.facts, soon()).await
+    host.node.view(key, &read.header, soon()).await
 }
 
 fn views(hosts: &[Host]) -> usize {

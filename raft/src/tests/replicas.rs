@@ -233,10 +233,10 @@ fn the_write_that_finds_a_disk_full_goes_to_the_next_leader() {
             let (leader, follower) = founded(&hosts).await;
             sleep(PATIENCE).await;
             let asked = &hosts[if is_forwarded { follower } else { leader }];
-            let first = asked.put(0).await.expect("there is room").facts;
+            let first = asked.put(0).await.expect("there is room").header;
             hosts[first.node.0 as usize - 1].disk.fill(0);
             for number in 1..5_000 {
-                let facts = asked.put(number).await.expect("two of three have room").facts;
+                let facts = asked.put(number).await.expect("two of three have room").header;
                 assert_eq!(facts.applied.0, first.applied.0 + number as u64, "it is applied once");
                 if facts.node != first.node {
                     return;
@@ -370,7 +370,7 @@ async fn fill(host: &Host, numbers: std::ops::Range<u8>) {
     for number in numbers {
         let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("it is short");
         let value = Value::try_from(Bytes::from(vec![number; VALUE_BYTES])).expect("it is short");
-        let put = Command::Put { key, value, ttl: None, condition: Condition::Always };
+        let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
         host.node.write(put, Instant::now() + PATIENCE).await.expect("it serves");
     }
 }
@@ -467,12 +467,12 @@ async fn write(
     host: &Host,
     number: usize,
     bytes: usize,
-    condition: Condition,
+    predicate: Predicate,
 ) -> Result<WriteResult, RequestError> {
     let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("the key is short");
     let value = Value::try_from(Bytes::from(vec![7; bytes])).expect("the value is short");
-    let put = Command::Put { key, value, ttl: None, condition };
-    Ok(host.node.write(put, Instant::now() + PATIENCE).await?.result)
+    let put = WriteRequest::single(KeyCommand::Put { key, value, ttl: None }, Some(predicate));
+    Ok(host.node.write(put, Instant::now() + PATIENCE).await?.body)
 }
 
 #[test]
@@ -494,14 +494,14 @@ fn the_bound_on_memory_is_that_of_all_shards_together() {
         }
         for number in 0..60 {
             let there = get(&hosts[0], &format!("key {number}")).await.is_some();
-            let decided = write(&hosts[0], number, 1_001, Condition::Absent).await;
+            let decided = write(&hosts[0], number, 1_001, Predicate::Absent).await;
             match decided {
                 Ok(WriteResult::ConditionFailed { .. }) if there => {}
                 Err(RequestError::NotApplied(Refusal::MemoryFull { .. })) if !there => {}
                 other => panic!("{number}, there: {there}, {other:?}"),
             }
             for bytes in if there { &[1_000, 999][..] } else { &[] } {
-                let put = write(&hosts[0], number, *bytes, Condition::Present).await;
+                let put = write(&hosts[0], number, *bytes, Predicate::Present).await;
                 put.expect("it does not grow");
             }
         }

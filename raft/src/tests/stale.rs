@@ -70,7 +70,7 @@ fn stale_read_reflects_min_revision_or_is_refused() {
         b.read(stale(None), PATIENCE).await.expect("the leader is in touch");
         cut(&fabric, &b, &a);
         cut(&fabric, &b, &c);
-        let wanted = a.put("new", PATIENCE).await.expect("two of three").facts.applied;
+        let wanted = a.put("new", PATIENCE).await.expect("two of three").header.applied;
         let with = |wanted| Consistency::Stale { max_staleness: None, min_applied: Some(wanted) };
         let missing = b.read(with(wanted), Duration::from_millis(100)).await;
         let RequestError::NotApplied(refusal) = missing.expect_err("it has not heard of it") else {
@@ -196,7 +196,7 @@ fn the_admitted_age_is_never_exceeded() {
                     let through = &machines[next % 3];
                     let put = through.put(&next.to_string(), Duration::from_secs(3)).await;
                     if let Ok(written) = put {
-                        acknowledged.all().push((Instant::now(), written.facts.applied));
+                        acknowledged.all().push((Instant::now(), written.header.applied));
                     }
                     next += 1;
                     sleep(Duration::from_millis(7)).await;
@@ -223,7 +223,10 @@ fn the_admitted_age_is_never_exceeded() {
                     if let Ok(read) = machine.node().get(key(), stale(max_ms), deadline).await {
                         let age = age(&read.guarantee);
                         let due = acknowledged.before(Instant::now() - age);
-                        assert!(due <= read.facts.applied, "seed {seed}: {due} is due in {read:?}");
+                        assert!(
+                            due <= read.header.applied,
+                            "seed {seed}: {due} is due in {read:?}"
+                        );
                         assert!(max_ms.is_none_or(|ms| age.as_millis() <= ms.into()));
                         answers += 1;
                     }

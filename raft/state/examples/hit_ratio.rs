@@ -12,7 +12,8 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Epoch, Key, LogTime, Slot, TtlMs, Value};
 use steadfast_state::entry::eviction::{Eviction, Policy};
-use steadfast_state::entry::{Command, Condition, Entry};
+use steadfast_state::entry::request::KeyCommand;
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::keyspace::{KEY_OVERHEAD_BYTES, uses};
 use steadfast_state::machine::State;
 
@@ -90,7 +91,7 @@ fn steadfast(trace: &[usize], room: usize, policy: Policy) -> usize {
         let eviction = Eviction { policy, bytes_max, keys_max, reads, namespace_reads: Vec::new() };
         let value = Value::try_from(Bytes::new()).expect("a short value");
         let ttl = (!policy.takes_all()).then_some(TtlMs(ACCESSES as u64));
-        let put = Command::Put { key, value, ttl, condition: Condition::Always };
+        let put = Command::Write(KeyCommand::Put { key, value, ttl }.into());
         state.apply(&entry(at, (bytes_max / 2 < state.bytes()).then_some(eviction), put));
     }
     hits

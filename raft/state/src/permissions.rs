@@ -3,12 +3,13 @@
 //! Each command declares a [`Permission`]. It is allowed on a key if one grant of the user has both the command
 //! and a prefix of the key: two roles together allow what each does, and nothing more.
 
+use steadfast_codec::types::Key;
+
 use super::keyspace::event::{KEYEVENT_PREFIX, KEYSPACE_PREFIX};
 use crate::commands::{Operation, Run};
-use crate::entry::Command;
 use crate::entry::access::{Grant, Rights};
 use crate::entry::call::Call;
-use crate::entry::transaction::Step;
+use crate::entry::request::{KeyCommand, RequestMode, WriteRequest};
 
 /// What a command or a route requires of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -230,29 +231,20 @@ impl Rights {
         self.check(&Permission::of(call.operation), call.keys())
     }
 
-    /// Checks all that a command may do, whichever way a transaction goes.
-    pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
-        let (permission, key) = match command {
-            Command::Put { key, .. } => (Permission::SET, key),
-            Command::Delete { key, .. } => (Permission::DEL, key),
-            Command::Increment { increment, .. } => (Permission::INCRBY, &increment.key),
-            Command::Transact(transaction) => {
-                let checks = transaction.checks.iter().map(|check| (Permission::GET, &check.key));
-                let steps = transaction.then.iter().chain(&transaction.otherwise);
-                let mut all = checks.chain(steps.map(|step| match step {
-                    Step::Get { key } => (Permission::GET, key),
-                    Step::Put { key, .. } => (Permission::SET, key),
-                    Step::Delete { key } => (Permission::DEL, key),
-                    Step::Increment(increment) => (Permission::INCRBY, &increment.key),
-                }));
-                return all.try_for_each(|(it, key)| self.check(&it, [key.as_bytes()]));
-            }
-            Command::Run(batch) => {
-                return batch.calls.iter().try_for_each(|it| self.check_call(it));
-            }
-            Command::Own { .. } | Command::Meta(_) => return Err(Denied::Command("CLUSTER")),
-        };
-        self.check(&permission, [key.as_bytes()])
+    /// Checks all that a request may do, whichever way a transaction goes. Only its conditions count as reads: that of
+    /// a single command is part of the write, and `WATCH` was checked when it read.
+    pub fn check_request(&self, request: &WriteRequest) -> Result<(), Denied> {
+        let check = |permission, key: &Key| self.check(&permission, [key.as_bytes()]);
+        if let RequestMode::Transaction { .. } = request.mode {
+            request.conditions.iter().try_for_each(|it| check(Permission::GET, &it.key))?;
+        }
+        request.all_commands().try_for_each(|command| match command {
+            KeyCommand::Get(key) => check(Permission::GET, key),
+            KeyCommand::Put { key, .. } => check(Permission::SET, key),
+            KeyCommand::Delete(key) => check(Permission::DEL, key),
+            KeyCommand::Increment(increment) => check(Permission::INCRBY, &increment.key),
+            KeyCommand::Call(call) => self.check_call(call),
+        })
     }
 
     /// Returns the parts of `prefix` on which a command is allowed: ascending, and none within another.

@@ -17,12 +17,12 @@ use bytes::Bytes;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::Key;
-use steadfast_raft::node::api::{RequestError, WriteResult};
+use steadfast_raft::node::api::RequestError;
 use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Batch, Call, Output};
+use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::increment::{Increment, TtlPolicy};
-use steadfast_state::entry::transaction::{Step, StepResult, Transaction};
-use steadfast_state::entry::{Command, Condition};
+use steadfast_state::entry::reply::{KeyResult, WriteResult};
+use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::history::{History, Moment};
@@ -101,47 +101,36 @@ impl Teller {
         }
     }
 
-    fn choose(&mut self) -> (Command, bool) {
+    fn choose(&mut self) -> (WriteRequest, bool) {
         let mut steps = Vec::new();
         match self.random.random_range(0..10) {
-            0 => return (self.script(), true),
-            1 => {
-                let increment = Box::new(add("count", 1));
-                return (Command::Increment { increment, condition: Condition::Always }, true);
-            }
-            2..4 => steps.push(Step::Increment(add("count", 0))),
+            0 => return (Self::script(), true),
+            1 => return (add("count", 1).into(), true),
+            2..4 => steps.push(add("count", 0)),
             4.. => {
                 let from = self.random.random_range(0..ACCOUNTS);
                 let to = (from + self.random.random_range(1..ACCOUNTS)) % ACCOUNTS;
                 let amount = self.random.random_range(1..100);
-                steps.push(Step::Increment(add(&from.to_string(), -amount)));
-                steps.push(Step::Increment(add("count", 1)));
-                steps.push(Step::Increment(add(&to.to_string(), amount)));
+                steps.push(add(&from.to_string(), -amount));
+                steps.push(add("count", 1));
+                steps.push(add(&to.to_string(), amount));
             }
             _ => unreachable!("the range is 0..10"),
         }
         let counts = 1 < steps.len();
-        steps.extend((0..ACCOUNTS).map(|it| Step::Get { key: key(&it.to_string()) }));
-        let found_bytes_max = u32::MAX;
-        let transaction = Transaction { then: steps, found_bytes_max, ..Transaction::default() };
-        (Command::Transact(Box::new(transaction)), counts)
+        steps.extend((0..ACCOUNTS).map(|it| KeyCommand::Get(key(&it.to_string()))));
+        (WriteRequest::transaction(Vec::new(), steps, Vec::new(), u32::MAX), counts)
     }
 
     /// Returns a script that counts. What it reads must not change before it writes.
-    fn script(&mut self) -> Command {
+    fn script() -> WriteRequest {
         let text = "local count = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], count) return count";
         let (operation, _) = Operation::named(b"EVAL").expect("it is listed");
         let words = vec![text.into(), "1".into(), Bytes::copy_from_slice(key("count").as_bytes())];
-        Command::Run(Box::new(Batch {
-            output_bytes_max: 1 << 10,
-            visits_max: 1 << 10,
-            seed: self.random.random(),
-            calls: vec![Call { operation, words }],
-            ..Batch::default()
-        }))
+        WriteRequest::batch(Vec::new(), [Call { operation, words }], BatchOptions::default())
     }
 
-    async fn ask(&self, process: Process, command: Command, counts: bool, patience: Duration) {
+    async fn ask(&self, process: Process, command: WriteRequest, counts: bool, patience: Duration) {
         let begin = self.history.mark(format_args!("teller {} asks {command:?}", self.number));
         let deadline = Instant::now() + patience;
         let machine = &self.machines[process.machine];
@@ -151,9 +140,9 @@ impl Teller {
             () = machine.gone(process.number) => Outcome::Unknown,
             answer = timeout_at(deadline + LATE_MAX, asking) => match answer {
                 Err(_late) => Outcome::Unknown,
-                Ok(Ok(answer)) => done(&answer.result, answer.facts.applied.0),
+                Ok(Ok(answer)) => done(&answer.body, answer.header.applied.0),
                 Ok(Err(RequestError::Unknown(_))) => Outcome::Unknown,
-                Ok(Err(RequestError::NotApplied(_) | RequestError::Elsewhere(_))) => {
+                Ok(Err(RequestError::NotApplied(_) | RequestError::Redirect(_))) => {
                     Outcome::NotApplied
                 }
             },
@@ -167,37 +156,36 @@ fn key(name: &str) -> Key {
     Key::try_from(Bytes::from(format!("{{bank}}{name}"))).expect("a short key")
 }
 
-fn add(name: &str, by: i64) -> Increment {
-    Increment { key: key(name), by, initial: 0, min: None, max: None, life: TtlPolicy::Kept }
+fn add(name: &str, by: i64) -> KeyCommand {
+    KeyCommand::Increment(Box::new(Increment {
+        key: key(name),
+        by,
+        initial: 0,
+        min: None,
+        max: None,
+        life: TtlPolicy::Kept,
+    }))
 }
 
 fn done(result: &WriteResult, applied: u64) -> Outcome {
-    if let WriteResult::Counted { value, .. } = result {
-        return Outcome::Done { applied, count: *value, accounts: Vec::new() };
-    }
-    if let WriteResult::Outputs(Some(outputs)) = result {
-        let [Output::Integer(count)] = outputs[..] else { panic!("a script counts: {outputs:?}") };
-        return Outcome::Done { applied, count, accounts: Vec::new() };
-    }
-    let WriteResult::Transacted(transacted) = result else {
-        panic!("numbers can be counted: {result:?}");
-    };
-    let counted = transacted.results.iter().filter_map(|result| match result {
-        StepResult::Counted(counted) => Some(counted.value),
-        StepResult::FoundItem(_) | StepResult::Stored { .. } | StepResult::Deleted { .. } => None,
-    });
-    // Alone, or between the two accounts.
-    let counted: Vec<i64> = counted.collect();
-    let count = counted[counted.len() / 2];
-    let accounts = transacted.results.iter().filter_map(|result| match result {
-        StepResult::FoundItem(None) => Some(0),
-        StepResult::FoundItem(Some(got)) => {
-            let text = String::from_utf8_lossy(got.value.as_bytes()).into_owned();
-            Some(text.parse().expect("an account holds a number"))
+    let (mut counted, mut accounts) = (Vec::new(), Vec::new());
+    for result in result.results() {
+        match result {
+            KeyResult::Incremented(sum) => counted.push(sum.value),
+            KeyResult::Output(Output::Integer(count)) => counted.push(*count),
+            KeyResult::Found(None) => accounts.push(0),
+            KeyResult::Found(Some(found)) => {
+                let text = String::from_utf8_lossy(found.value.as_bytes());
+                accounts.push(text.parse().expect("an account holds a number"));
+            }
+            KeyResult::Output(_) | KeyResult::Stored { .. } | KeyResult::Deleted { .. } => {
+                panic!("tellers count and read: {result:?}")
+            }
         }
-        StepResult::Counted(_) | StepResult::Stored { .. } | StepResult::Deleted { .. } => None,
-    });
-    Outcome::Done { applied, count, accounts: accounts.collect() }
+    }
+    assert!(!counted.is_empty(), "numbers can be counted: {result:?}");
+    // Alone, or between the two accounts.
+    Outcome::Done { applied, count: counted[counted.len() / 2], accounts }
 }
 
 impl Bank {

@@ -12,9 +12,10 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Key, Revision, ShardId, Slot, TtlMs, Value};
 use steadfast_raft::node::api::{
-    Consistency, Facts, Guarantee, ReadAnswer, RequestError, Route, WriteResult,
+    Consistency, Found, Guarantee, RequestError, ResponseHeader, Route, ShardResponse,
 };
-use steadfast_state::entry::{Command, Condition};
+use steadfast_state::entry::reply::{KeyResult, WriteResult};
+use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::history::{Ask, At, Freshness, History, If, Outcome, Record};
@@ -167,18 +168,16 @@ impl Client {
                     Err(error) => lost(&error),
                 };
             }
-            Ask::Put { id, ttl_ms, condition } => Command::Put {
-                key,
-                value: self.value(id),
-                ttl: ttl_ms.map(TtlMs),
-                condition: condition_of(condition),
-            },
+            Ask::Put { id, ttl_ms, condition } => {
+                let put = KeyCommand::Put { key, value: self.value(id), ttl: ttl_ms.map(TtlMs) };
+                WriteRequest::single(put, predicate_of(condition))
+            }
             Ask::Delete { condition } => {
-                Command::Delete { key, condition: condition_of(condition) }
+                WriteRequest::single(KeyCommand::Delete(key), predicate_of(condition))
             }
         };
         match to.node.write(command, deadline).await {
-            Ok(answer) => written(&answer.result, &answer.facts),
+            Ok(answer) => written(&answer.body, &answer.header),
             Err(error) => lost(&error),
         }
     }
@@ -192,12 +191,12 @@ impl Client {
     }
 }
 
-fn condition_of(condition: If) -> Condition {
+fn predicate_of(condition: If) -> Option<Predicate> {
     match condition {
-        If::Always => Condition::Always,
-        If::Absent => Condition::Absent,
-        If::Present => Condition::Present,
-        If::Revision(revision) => Condition::RevisionIs(Revision(revision)),
+        If::Always => None,
+        If::Absent => Some(Predicate::Absent),
+        If::Present => Some(Predicate::Present),
+        If::Revision(revision) => Some(Predicate::RevisionIs(Revision(revision))),
     }
 }
 
@@ -220,24 +219,24 @@ fn route_of(freshness: Freshness) -> Route {
 }
 
 /// Returns a reply's position in the history.
-fn at(facts: &Facts) -> At {
+fn at(header: &ResponseHeader) -> At {
     At {
-        shard: facts.shard.0,
-        applied: facts.applied.0,
-        now_ms: facts.log_time.0,
+        shard: header.shard.0,
+        applied: header.applied.0,
+        now_ms: header.log_time.0,
         staleness_ms: None,
     }
 }
 
-fn read(answer: &ReadAnswer) -> Outcome {
+fn read(answer: &ShardResponse<Option<Found>>) -> Outcome {
     let staleness_ms = match answer.guarantee {
         Guarantee::Linearizable | Guarantee::Lease => None,
         Guarantee::Stale { staleness } => {
             Some(u64::try_from(staleness.as_millis()).expect("a run is short"))
         }
     };
-    let at = At { staleness_ms, ..at(&answer.facts) };
-    match &answer.found {
+    let at = At { staleness_ms, ..at(&answer.header) };
+    match &answer.body {
         None => Outcome::Absent { at },
         Some(found) => {
             let value = found.value().expect("only values are written");
@@ -247,27 +246,15 @@ fn read(answer: &ReadAnswer) -> Outcome {
     }
 }
 
-fn written(result: &WriteResult, facts: &Facts) -> Outcome {
-    let at = at(facts);
-    match result {
-        WriteResult::Stored { created, revision, .. } => {
-            assert_eq!(revision.0, at.applied, "a put's revision is the count right after it");
-            Outcome::Stored { created: *created, at }
-        }
-        WriteResult::Deleted { existed, revision } => {
-            assert_eq!(revision.0, at.applied, "a deletion answers with the count right after it");
-            Outcome::Deleted { existed: *existed, at }
-        }
-        WriteResult::ConditionFailed { current } => {
+fn written(result: &WriteResult, header: &ResponseHeader) -> Outcome {
+    let at = at(header);
+    match (result, result.results()) {
+        (WriteResult::ConditionFailed { current }, _) => {
             Outcome::Refused { current: current.map(|it| it.0), at }
         }
-        WriteResult::Counted { .. }
-        | WriteResult::Uncounted(_)
-        | WriteResult::Transacted(_)
-        | WriteResult::Aborted(_)
-        | WriteResult::Outputs(_) => {
-            unreachable!("these clients do not count")
-        }
+        (_, [KeyResult::Stored { created, .. }]) => Outcome::Stored { created: *created, at },
+        (_, [KeyResult::Deleted { existed }]) => Outcome::Deleted { existed: *existed, at },
+        _ => unreachable!("these clients only put and delete"),
     }
 }
 
@@ -275,7 +262,7 @@ fn lost(error: &RequestError) -> Outcome {
     match error {
         RequestError::NotApplied(refusal) => Outcome::NotApplied(refusal.to_string()),
         RequestError::Unknown(doubt) => Outcome::Unknown(doubt.to_string()),
-        RequestError::Elsewhere(elsewhere) => Outcome::NotApplied(elsewhere.to_string()),
+        RequestError::Redirect(elsewhere) => Outcome::NotApplied(elsewhere.to_string()),
     }
 }
 

@@ -25,7 +25,7 @@ use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::ClusterId;
-use steadfast_raft::node::api::{Consistency, Content, Facts, Listed, RequestError, Scan};
+use steadfast_raft::node::api::{Consistency, Content, Listed, RequestError, ResponseHeader, Scan};
 use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
@@ -74,7 +74,7 @@ struct Export {
     cluster: ClusterId,
     asked: Parameters,
     /// Where the page before came from.
-    seen: Vec<Facts>,
+    seen: Vec<ResponseHeader>,
     /// How old the first page was at most, if it was stale.
     staleness_ms: Option<u64>,
     /// A collection that is being read.
@@ -194,7 +194,7 @@ impl Export {
             self.staleness_ms =
                 page.staleness.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         }
-        self.seen = page.facts;
+        self.seen = page.headers;
         let mut out = Vec::new();
         // The remaining TTL is relative to now.
         let now_ms = self.node.wall_ms();

@@ -10,7 +10,9 @@
 use bytes::Bytes;
 use steadfast_cli::api::bulk::Line;
 use steadfast_codec::types::{Key, Revision, Slot};
-use steadfast_raft::node::api::{Consistency, Facts, ItemPage, Kind, Listed, RequestError};
+use steadfast_raft::node::api::{
+    Consistency, ItemPage, Kind, Listed, RequestError, ResponseHeader,
+};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::views::{View, ViewError};
 use steadfast_state::entry::call::Output;
@@ -36,7 +38,7 @@ pub(super) struct LargeCollection {
 #[derive(Debug)]
 enum Source {
     /// Not chosen yet. The facts are those of the page that listed the key.
-    Unopened(Vec<Facts>),
+    Unopened(Vec<ResponseHeader>),
     View(View),
     Items(ItemsCursor),
 }
@@ -82,7 +84,7 @@ pub(super) enum Interrupted {
 
 impl LargeCollection {
     /// Starts from a page's entry for the key, its line, and where the page came from.
-    pub(super) fn new(listed: &Listed, first: Line, seen: &[Facts]) -> Self {
+    pub(super) fn new(listed: &Listed, first: Line, seen: &[ResponseHeader]) -> Self {
         let lines = ItemLines::new(first.clone(), listed.kind);
         Self { listed: listed.clone(), first, lines, source: Source::Unopened(seen.to_vec()) }
     }
@@ -118,7 +120,7 @@ impl LargeCollection {
     async fn open(
         &mut self,
         node: &Node,
-        seen: &Facts,
+        seen: &ResponseHeader,
         deadline: Instant,
     ) -> Result<NextStep, ViewError> {
         let key = Key::try_from(self.listed.key.clone()).expect("it is stored");
@@ -152,7 +154,7 @@ impl LargeCollection {
         let words = vec![key.clone(), cursor.place.to_string().into(), ITEMS_AT_ONCE.into()];
         let call = node.parse(b"ITEMS", words).expect("these words are its own");
         let answer = node.run(&mut vec![call], consistency, deadline).await?;
-        let output = answer.outputs.into_iter().flatten().next();
+        let output = answer.body.into_iter().next();
         let Some(Output::List(parts)) = output else { return Ok((None, NextStep::Reread)) };
         let [
             Output::Status(kind),

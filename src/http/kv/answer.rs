@@ -22,11 +22,11 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
-    Elsewhere, Facts, Found, Guarantee, Held, OutputsAnswer, ReadAnswer, Route, WriteAnswer,
-    WriteResult,
+    Found, Guarantee, Held, Redirect, ResponseHeader, Route, ShardResponse,
 };
-use steadfast_state::entry::increment::Uncounted;
-use steadfast_state::entry::transaction::{Aborted, Obstacle};
+use steadfast_state::entry::call::Output;
+use steadfast_state::entry::increment::{IncrementError, IncrementResult};
+use steadfast_state::entry::reply::{AbortReason, KeyResult, WriteResult};
 
 use super::condition::Versions;
 use super::lease::Fetched;
@@ -70,13 +70,13 @@ impl Numbers {
 }
 
 /// Renders the answer to a read, for a client that has these versions.
-pub(super) fn read(answer: ReadAnswer, versions: &Versions) -> Response {
-    let ReadAnswer { facts, guarantee, found } = answer;
+pub(super) fn read(answer: ShardResponse<Option<Found>>, versions: &Versions) -> Response {
+    let ShardResponse { header: origin, guarantee, body: found, .. } = answer;
     let Some(Found { held, revision, expires_in }) = found else {
-        return not_found(&facts, guarantee);
+        return not_found(&origin, guarantee);
     };
     if versions.wanted.as_ref().is_some_and(|wanted| !wanted.name(revision)) {
-        return condition_failed(&facts, guarantee, Some(revision));
+        return condition_failed(&origin, guarantee, Some(revision));
     }
     let unchanged = versions.known.as_ref().is_some_and(|known| known.name(revision));
     let (status, body) = match held {
@@ -85,12 +85,12 @@ pub(super) fn read(answer: ReadAnswer, versions: &Versions) -> Response {
         Held::Collection(kind) => {
             let mut response = problem::response(&problem::wrong_type(kind));
             let headers = response.headers_mut();
-            add_facts(headers, &facts, guarantee);
+            add_origin(headers, &origin, guarantee);
             version(headers, revision, expires_in);
             return response;
         }
     };
-    let mut response = respond(status, body, &facts, guarantee);
+    let mut response = respond(status, body, &origin, guarantee);
     let headers = response.headers_mut();
     version(headers, revision, expires_in);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -103,7 +103,7 @@ pub(super) fn read(answer: ReadAnswer, versions: &Versions) -> Response {
 
 /// Renders a long-poll response. It must not be cached: a browser would revalidate with its
 /// version, and so wait for the next change.
-pub(super) fn waited(answer: ReadAnswer, versions: &Versions) -> Response {
+pub(super) fn waited(answer: ShardResponse<Option<Found>>, versions: &Versions) -> Response {
     let mut response = read(answer, versions);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
@@ -125,17 +125,26 @@ pub(super) fn fetched(answer: Fetched, versions: &Versions) -> Response {
     response
 }
 
-/// Renders the response to a write. `ends_in_ms` is the TTL of a counter that hit its bound.
-pub(super) fn written(answer: &WriteAnswer, ends_in_ms: Option<u64>) -> Response {
-    let facts = &answer.facts;
-    let respond = |status| respond(status, Body::empty(), facts, Guarantee::Linearizable);
-    match answer.result {
-        WriteResult::Stored { created, revision, expires_in } => {
+/// Renders the response to a put, delete or increment. `ends_in_ms` is the TTL of a counter that hit its bound.
+pub(super) fn written(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
+    let (origin, revision) = (&answer.header, answer.header.applied);
+    let respond = |status| respond(status, Body::empty(), origin, Guarantee::Linearizable);
+    let result = match &answer.body {
+        WriteResult::Executed { results, .. } => &results[0],
+        WriteResult::ConditionFailed { current } => {
+            return condition_failed(origin, Guarantee::Linearizable, *current);
+        }
+        WriteResult::Aborted { reason, .. } => {
+            return with_origin(&abort_problem(*reason, ends_in_ms), origin);
+        }
+    };
+    match *result {
+        KeyResult::Stored { created, deadline } => {
             let mut response = respond(if created { StatusCode::CREATED } else { StatusCode::OK });
-            version(response.headers_mut(), revision, expires_in);
+            version(response.headers_mut(), revision, origin.expires_in(deadline));
             response
         }
-        WriteResult::Deleted { existed, revision } => {
+        KeyResult::Deleted { existed } => {
             let mut response = respond(StatusCode::NO_CONTENT);
             let headers = response.headers_mut();
             headers.insert(REVISION, revision.0.into());
@@ -143,111 +152,106 @@ pub(super) fn written(answer: &WriteAnswer, ends_in_ms: Option<u64>) -> Response
                 .insert(EXISTED, HeaderValue::from_static(if existed { "true" } else { "false" }));
             response
         }
-        WriteResult::Counted { value, created, revision, expires_in } => counted(
-            facts,
-            &IncrAnswer {
-                value: Exact(value),
-                created,
-                revision: Exact(revision.0),
-                expires_in_ms: expires_in.map(|ttl| ttl.0),
-            },
-        ),
-        WriteResult::Uncounted(uncounted) => {
-            with_facts(&uncounted_because(uncounted, ends_in_ms), facts)
+        KeyResult::Incremented(IncrementResult { value, created, deadline }) => {
+            let (value, revision) = (Exact(value), Exact(revision.0));
+            let expires_in_ms = origin.expires_in(deadline).map(|ttl| ttl.0);
+            counted(origin, &IncrAnswer { value, created, revision, expires_in_ms })
         }
-        WriteResult::Transacted(ref transacted) => {
-            let answer = txn::answer(transacted, facts);
-            let mut response = json(&answer, facts);
-            if let Some(Exact(revision)) = answer.revision {
-                version(response.headers_mut(), Revision(revision), None);
+        KeyResult::Found(_) | KeyResult::Output(_) => unreachable!("no single command has these"),
+    }
+}
+
+/// Renders the response to a transaction.
+pub(super) fn transacted(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
+    let origin = &answer.header;
+    match answer.body {
+        WriteResult::Executed { succeeded, changed, ref results } => {
+            let mut response = json(&txn::answer(succeeded, changed, results, origin), origin);
+            if changed {
+                version(response.headers_mut(), origin.applied, None);
             }
             response
         }
-        WriteResult::Aborted(aborted) => with_facts(&aborted_because(aborted, ends_in_ms), facts),
-        WriteResult::ConditionFailed { current } => {
-            condition_failed(facts, Guarantee::Linearizable, current)
+        WriteResult::Aborted { succeeded, index, reason } => {
+            let list = if succeeded { "then" } else { "else" };
+            let detail =
+                format!("{list}[{index}]: {reason}; nothing of the transaction was carried out");
+            with_origin(&Problem { detail, ..*abort_problem(reason, ends_in_ms) }, origin)
         }
-        WriteResult::Outputs(_) => unreachable!("operations are answered by `output`"),
+        WriteResult::ConditionFailed { current } => {
+            condition_failed(origin, Guarantee::Linearizable, current)
+        }
     }
 }
 
 /// Renders the answer of an operation, or of a script.
-pub(super) fn output(answer: &OutputsAnswer) -> Response {
-    let output = answer.outputs.iter().flatten().next().expect("one call has one answer");
-    match command::word(output) {
+pub(super) fn output(answer: &ShardResponse<Vec<Output>>) -> Response {
+    match command::word(answer.body.first().expect("one call has one answer")) {
         Ok(result) => {
-            let mut response = json(&CommandAnswer { result }, &answer.facts);
-            add_facts(response.headers_mut(), &answer.facts, answer.guarantee);
+            let mut response = json(&CommandAnswer { result }, &answer.header);
+            add_origin(response.headers_mut(), &answer.header, answer.guarantee);
             response
         }
-        Err(problem) => with_facts(&problem, &answer.facts),
+        Err(problem) => with_origin(&problem, &answer.header),
     }
 }
 
 /// Renders a sum.
-fn counted(facts: &Facts, answer: &IncrAnswer) -> Response {
-    let mut response = json(answer, facts);
+fn counted(origin: &ResponseHeader, answer: &IncrAnswer) -> Response {
+    let mut response = json(answer, origin);
     let expires_in = answer.expires_in_ms.map(TtlMs);
     version(response.headers_mut(), Revision(answer.revision.0), expires_in);
     response
 }
 
 /// Renders a JSON response.
-fn json(answer: &impl Serialize, facts: &Facts) -> Response {
+fn json(answer: &impl Serialize, origin: &ResponseHeader) -> Response {
     let body = serde_json::to_vec(answer).expect("it has only strings, numbers and flags");
-    let mut response = respond(StatusCode::OK, Body::from(body), facts, Guarantee::Linearizable);
+    let mut response = respond(StatusCode::OK, Body::from(body), origin, Guarantee::Linearizable);
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
     response
 }
 
-fn with_facts(problem: &Problem, facts: &Facts) -> Response {
+fn with_origin(problem: &Problem, origin: &ResponseHeader) -> Response {
     let mut response = problem::response(problem);
-    add_facts(response.headers_mut(), facts, Guarantee::Linearizable);
+    add_origin(response.headers_mut(), origin, Guarantee::Linearizable);
     response
 }
 
-/// Explains an aborted transaction.
-fn aborted_because(aborted: Aborted, ends_in_ms: Option<u64>) -> Box<Problem> {
-    let Aborted { succeeded, step, why } = aborted;
-    let list = if succeeded { "then" } else { "else" };
-    let detail = format!("{list}[{step}]: {why}; nothing of the transaction was carried out");
-    match why {
-        Obstacle::Uncounted(uncounted) => {
-            Box::new(Problem { detail, ..*uncounted_because(uncounted, ends_in_ms) })
-        }
-        Obstacle::NoValue => Box::new(Problem { detail, ..*problem::no_value() }),
-        Obstacle::TooMuchFound => ErrorCode::AnswerTooLarge.with_hint(
-            detail,
+/// Explains why a command failed.
+pub(in crate::http) fn abort_problem(reason: AbortReason, ends_in_ms: Option<u64>) -> Box<Problem> {
+    match reason {
+        AbortReason::Increment(error) => increment_problem(error, ends_in_ms),
+        AbortReason::NoValue => problem::no_value(),
+        AbortReason::TooMuchFound => ErrorCode::AnswerTooLarge.with_hint(
+            reason.to_string(),
             format!("read fewer values: {} bytes at most", limits::TRANSACTION_FOUND_BYTES_MAX),
         ),
     }
 }
 
 /// Explains a failed increment, and when to retry.
-pub(in crate::http) fn uncounted_because(
-    uncounted: Uncounted,
-    ends_in_ms: Option<u64>,
-) -> Box<Problem> {
-    let code = match uncounted {
-        Uncounted::NotANumber => ErrorCode::NotANumber,
-        Uncounted::PastBound { .. } => ErrorCode::PastBound,
-        Uncounted::Overflow { .. } => ErrorCode::Overflow,
+fn increment_problem(error: IncrementError, ends_in_ms: Option<u64>) -> Box<Problem> {
+    let code = match error {
+        IncrementError::NotANumber => ErrorCode::NotANumber,
+        IncrementError::PastBound { .. } => ErrorCode::PastBound,
+        IncrementError::Overflow { .. } => ErrorCode::Overflow,
     };
-    Box::new(Problem { expires_in_ms: ends_in_ms, ..*code.with_detail(uncounted.to_string()) })
+    Box::new(Problem { expires_in_ms: ends_in_ms, ..*code.with_detail(error.to_string()) })
 }
 
 /// Renders a 404, with the same metadata headers as a hit.
-fn not_found(facts: &Facts, guarantee: Guarantee) -> Response {
+fn not_found(origin: &ResponseHeader, guarantee: Guarantee) -> Response {
     let detail = "the key has never been written, was deleted, or has expired";
     let mut response = problem::response(&ErrorCode::KeyNotFound.with_detail(detail));
-    add_facts(response.headers_mut(), facts, guarantee);
+    add_origin(response.headers_mut(), origin, guarantee);
     response
 }
 
 /// Renders a redirect to the leader.
-pub(super) fn elsewhere(elsewhere: &Elsewhere, route: Route, asked: &Uri) -> Response {
-    let Elsewhere { shard, node, leads, ref http } = *elsewhere;
+pub(super) fn elsewhere(elsewhere: &Redirect, route: Route, asked: &Uri) -> Response {
+    let Redirect { shard, node, leads, ref http } = *elsewhere;
     let location = (route == Route::Redirect).then(|| {
         let target = asked.path_and_query().map_or("/", PathAndQuery::as_str);
         HeaderValue::from_maybe_shared(Bytes::from(format!("{http}{target}")))
@@ -273,34 +277,43 @@ pub(super) fn elsewhere(elsewhere: &Elsewhere, route: Route, asked: &Uri) -> Res
 }
 
 /// Renders that a condition did not hold, with the version to try with.
-fn condition_failed(facts: &Facts, guarantee: Guarantee, current: Option<Revision>) -> Response {
+fn condition_failed(
+    origin: &ResponseHeader,
+    guarantee: Guarantee,
+    current: Option<Revision>,
+) -> Response {
     let detail = match current {
         Some(current) => format!("the key is at version \"{current}\""),
         None => "there is no such key".to_owned(),
     };
     let mut response = problem::response(&ErrorCode::PreconditionFailed.with_detail(detail));
     let headers = response.headers_mut();
-    add_facts(headers, facts, guarantee);
+    add_origin(headers, origin, guarantee);
     if let Some(current) = current {
         version(headers, current, None);
     }
     response
 }
 
-fn respond(status: StatusCode, body: Body, facts: &Facts, guarantee: Guarantee) -> Response {
+fn respond(
+    status: StatusCode,
+    body: Body,
+    origin: &ResponseHeader,
+    guarantee: Guarantee,
+) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.reserve(HEADERS_MAX);
-    add_facts(headers, facts, guarantee);
+    add_origin(headers, origin, guarantee);
     // Caches may store a response but must revalidate it.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
 }
 
 /// Adds the response's metadata headers.
-fn add_facts(headers: &mut HeaderMap, facts: &Facts, guarantee: Guarantee) {
-    let Facts { shard, node, leader, term, applied, log_time, map_epoch } = *facts;
+fn add_origin(headers: &mut HeaderMap, origin: &ResponseHeader, guarantee: Guarantee) {
+    let ResponseHeader { shard, node, leader, term, applied, log_time, map_epoch } = *origin;
     let mut numbers = Numbers::new();
     headers.insert(SHARD, numbers.value(shard.0));
     headers.insert(NODE, numbers.value(node.0));
@@ -343,8 +356,8 @@ mod tests {
     use super::super::condition::Tags;
     use super::*;
 
-    fn facts() -> Facts {
-        Facts {
+    fn origin() -> ResponseHeader {
+        ResponseHeader {
             shard: ShardId(1),
             node: NodeId(3),
             leader: Some(NodeId(2)),
@@ -355,8 +368,8 @@ mod tests {
         }
     }
 
-    fn read_answer(found: Option<Found>) -> ReadAnswer {
-        ReadAnswer { facts: facts(), guarantee: Guarantee::Linearizable, found }
+    fn read_answer(found: Option<Found>) -> ShardResponse<Option<Found>> {
+        ShardResponse::new(origin(), Guarantee::Linearizable, found)
     }
 
     fn found(expires_in: Option<TtlMs>) -> Option<Found> {
@@ -364,8 +377,20 @@ mod tests {
         Some(Found { held: Held::Value(value), revision: Revision(7), expires_in })
     }
 
+    fn write_answer(result: WriteResult) -> ShardResponse<WriteResult> {
+        ShardResponse::new(origin(), Guarantee::Linearizable, result)
+    }
+
     fn written_with(result: WriteResult) -> Response {
-        written(&WriteAnswer { facts: facts(), result, stages: None }, None)
+        written(&write_answer(result), None)
+    }
+
+    fn aborted(error: IncrementError) -> WriteResult {
+        WriteResult::Aborted { succeeded: true, index: 0, reason: error.into() }
+    }
+
+    fn deadline_in(TtlMs(ms): TtlMs) -> LogTime {
+        LogTime(origin().log_time.0 + ms)
     }
 
     /// Returns the headers as lines, sorted.
@@ -378,7 +403,7 @@ mod tests {
         lines
     }
 
-    const FACTS: [&str; 8] = [
+    const ORIGIN: [&str; 8] = [
         "steadfast-applied: 41",
         "steadfast-consistency: linearizable",
         "steadfast-leader: 2",
@@ -392,7 +417,7 @@ mod tests {
     /// Checks that a response has the metadata headers and otherwise only `more`.
     #[track_caller]
     fn check(response: &Response, status: u16, more: &[&str]) {
-        let mut expected: Vec<&str> = FACTS.iter().chain(more).copied().collect();
+        let mut expected: Vec<&str> = ORIGIN.iter().chain(more).copied().collect();
         expected.sort_unstable();
         assert_eq!(lines(response), expected);
         assert_eq!(response.status(), status);
@@ -472,8 +497,11 @@ mod tests {
 
     #[test]
     fn writes_answer_with_the_new_version() {
-        let stored = |created, expires_in| {
-            written_with(WriteResult::Stored { created, revision: Revision(41), expires_in })
+        let stored = |created, expires_in: Option<TtlMs>| {
+            written_with(WriteResult::executed([KeyResult::Stored {
+                created,
+                deadline: expires_in.map(deadline_in),
+            }]))
         };
         let version = ["cache-control: no-cache", "etag: \"41\"", "steadfast-revision: 41"];
         check(&stored(true, None), 201, &version);
@@ -487,7 +515,7 @@ mod tests {
         for (existed, line) in
             [(true, "steadfast-existed: true"), (false, "steadfast-existed: false")]
         {
-            let response = written_with(WriteResult::Deleted { existed, revision: Revision(41) });
+            let response = written_with(WriteResult::executed([KeyResult::Deleted { existed }]));
             check(&response, 204, &["cache-control: no-cache", line, "steadfast-revision: 41"]);
         }
     }
@@ -506,8 +534,10 @@ mod tests {
 
     #[test]
     fn an_unknown_leader_is_left_out() {
-        let answer =
-            ReadAnswer { facts: Facts { leader: None, ..facts() }, ..read_answer(found(None)) };
+        let answer = ShardResponse {
+            header: ResponseHeader { leader: None, ..origin() },
+            ..read_answer(found(None))
+        };
         assert!(!read(answer, &Versions::default()).headers().contains_key(header::LEADER));
     }
 
@@ -527,7 +557,7 @@ mod tests {
             (Guarantee::Stale { staleness }, "stale", Some("37")),
         ] {
             for found in [None, found(None)] {
-                let answer = ReadAnswer { guarantee, ..read_answer(found) };
+                let answer = ShardResponse { guarantee, ..read_answer(found) };
                 let response = read(answer, &Versions::default());
                 let header = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
                 assert_eq!(header(header::CONSISTENCY), Some(name));
@@ -539,7 +569,7 @@ mod tests {
     #[test]
     fn redirect_keeps_path_and_query_and_names_the_leader() {
         let http = "http://b:7301".to_owned();
-        let known = Elsewhere { shard: ShardId(1), node: NodeId(2), leads: true, http };
+        let known = Redirect { shard: ShardId(1), node: NodeId(2), leads: true, http };
         let asked = Uri::from_static("/v1/kv/a%2Fb?timeout=3s&ttl=60s");
         let redirect = elsewhere(&known, Route::Redirect, &asked);
         assert_eq!(redirect.status(), 307);
@@ -551,32 +581,29 @@ mod tests {
             assert_eq!((&headers[header::SHARD], &headers[header::LEADER]), (&1.into(), &2.into()));
             assert_eq!(headers[CACHE_CONTROL], "no-store");
         }
-        let follows = Elsewhere { leads: false, ..known.clone() };
+        let follows = Redirect { leads: false, ..known.clone() };
         let redirect = elsewhere(&follows, Route::Redirect, &asked);
         assert_eq!((redirect.status().as_u16(), redirect.headers().get(LEADER)), (307, None));
-        let odd = Elsewhere { http: "http://b\n:7301".to_owned(), ..known };
+        let odd = Redirect { http: "http://b\n:7301".to_owned(), ..known };
         assert_eq!(elsewhere(&odd, Route::Redirect, &asked).status(), 421);
     }
 
     #[tokio::test]
     async fn a_sum_is_json_and_has_its_version_in_headers_too() {
-        let response = written_with(WriteResult::Counted {
-            value: i64::MAX,
-            created: false,
-            revision: Revision(7),
-            expires_in: Some(TtlMs(9)),
-        });
+        let deadline = Some(deadline_in(TtlMs(9)));
+        let sum = IncrementResult { value: i64::MAX, created: false, deadline };
+        let response = written_with(WriteResult::executed([KeyResult::Incremented(sum)]));
         let more = [
             "cache-control: no-cache",
             "content-type: application/json",
-            "etag: \"7\"",
+            "etag: \"41\"",
             "steadfast-expires-in: 9",
-            "steadfast-revision: 7",
+            "steadfast-revision: 41",
         ];
         check(&response, 200, &more);
         let json: serde_json::Value = serde_json::from_slice(&body(response).await).expect("JSON");
         let expected = serde_json::json!({
-            "value": "9223372036854775807", "created": false, "revision": "7", "expires_in_ms": 9
+            "value": "9223372036854775807", "created": false, "revision": "41", "expires_in_ms": 9
         });
         assert_eq!(json, expected);
     }
@@ -584,11 +611,11 @@ mod tests {
     #[tokio::test]
     async fn failed_increment_is_a_conflict_with_a_code() {
         for (why, code) in [
-            (Uncounted::NotANumber, "not-a-number"),
-            (Uncounted::PastBound { current: 7 }, "past-bound"),
-            (Uncounted::Overflow { current: i64::MAX }, "overflow"),
+            (IncrementError::NotANumber, "not-a-number"),
+            (IncrementError::PastBound { current: 7 }, "past-bound"),
+            (IncrementError::Overflow { current: i64::MAX }, "overflow"),
         ] {
-            let response = written_with(WriteResult::Uncounted(why));
+            let response = written_with(aborted(why));
             assert_eq!(response.status(), 409);
             assert_eq!(response.headers().get("steadfast-applied"), Some(&41.into()));
             let problem = problem(response).await;
@@ -599,12 +626,8 @@ mod tests {
 
     #[tokio::test]
     async fn counter_at_its_bound_reports_when_it_resets() {
-        let past = Uncounted::PastBound { current: 7 };
-        let why = Obstacle::Uncounted(past);
-        let aborted = WriteResult::Aborted(Aborted { succeeded: true, step: 0, why });
-        for result in [WriteResult::Uncounted(past), aborted] {
-            let response =
-                written(&WriteAnswer { facts: facts(), result, stages: None }, Some(1_001));
+        let answer = write_answer(aborted(IncrementError::PastBound { current: 7 }));
+        for response in [written(&answer, Some(1_001)), transacted(&answer, Some(1_001))] {
             assert_eq!(response.headers().get("retry-after"), Some(&2.into()));
             assert_eq!(problem(response).await.expires_in_ms, Some(1_001));
         }

@@ -8,7 +8,7 @@ use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderValue};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::types::Revision;
-use steadfast_state::entry::Condition;
+use steadfast_state::entry::request::Predicate;
 
 use crate::http::problem::ErrorCode;
 
@@ -40,13 +40,13 @@ pub(super) struct Versions {
 }
 
 /// Returns what must hold for a key that is stored.
-pub(super) fn of_put(headers: &HeaderMap) -> Result<Condition, Box<Problem>> {
+pub(super) fn of_put(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
     let only = "a write accepts only If-None-Match: *, meaning that the key must not exist";
     let both = "If-Match and If-None-Match contradict each other";
     match (tag(headers, &IF_MATCH)?, tag(headers, &IF_NONE_MATCH)?) {
-        (None, None) => Ok(Condition::Always),
-        (Some(tag), None) => Ok(tag.present()),
-        (None, Some(Tag::Any)) => Ok(Condition::Absent),
+        (None, None) => Ok(None),
+        (Some(tag), None) => Ok(Some(tag.present())),
+        (None, Some(Tag::Any)) => Ok(Some(Predicate::Absent)),
         (None, Some(Tag::Is(_))) => {
             Err(refuse(only, "send If-None-Match: *, or an ETag in If-Match"))
         }
@@ -55,12 +55,12 @@ pub(super) fn of_put(headers: &HeaderMap) -> Result<Condition, Box<Problem>> {
 }
 
 /// Returns what must hold for a key that is removed.
-pub(super) fn of_delete(headers: &HeaderMap) -> Result<Condition, Box<Problem>> {
+pub(super) fn of_delete(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
     if headers.contains_key(IF_NONE_MATCH) {
         let detail = "If-None-Match applies to GET and PUT, not DELETE";
         return Err(refuse(detail, "omit it, or send an ETag in If-Match"));
     }
-    Ok(tag(headers, &IF_MATCH)?.map_or(Condition::Always, Tag::present))
+    Ok(tag(headers, &IF_MATCH)?.map(Tag::present))
 }
 
 /// Returns a read's conditions. curl sends `If-None-Match: ""` when it has no ETag yet.
@@ -151,10 +151,10 @@ fn revision(digits: &[u8]) -> Option<Revision> {
 }
 
 impl Tag {
-    fn present(self) -> Condition {
+    fn present(self) -> Predicate {
         match self {
-            Self::Any => Condition::Present,
-            Self::Is(revision) => Condition::RevisionIs(revision),
+            Self::Any => Predicate::Present,
+            Self::Is(revision) => Predicate::RevisionIs(revision),
         }
     }
 }

@@ -7,11 +7,11 @@ use steadfast_cli::api::incr::{IncrRequest, PATH};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
-use steadfast_raft::node::api::{Consistency, RequestError, Route, WriteAnswer, WriteResult};
+use steadfast_raft::node::api::{Consistency, RequestError, Route, ShardResponse};
 use steadfast_raft::service::Node;
-use steadfast_state::entry::increment::{Increment, TtlPolicy, Uncounted};
-use steadfast_state::entry::transaction::{Aborted, Obstacle, Step};
-use steadfast_state::entry::{Command, Condition};
+use steadfast_state::entry::increment::{Increment, IncrementError, TtlPolicy};
+use steadfast_state::entry::reply::{AbortReason, WriteResult};
+use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::Instant;
 
 use super::{body, condition, request};
@@ -28,7 +28,7 @@ const EXAMPLE: &str = "send {\"by\": 5} as application/json, or no body to add 1
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Parameters {
     key: Key,
-    condition: Condition,
+    condition: Option<Predicate>,
     /// The timeout.
     pub(super) timeout: Duration,
     /// Whether to forward or redirect if another node leads.
@@ -53,7 +53,7 @@ impl Parameters {
         self,
         headers: &HeaderMap,
         bytes: &[u8],
-    ) -> Result<Command, Box<Problem>> {
+    ) -> Result<WriteRequest, Box<Problem>> {
         let asked = if bytes.is_empty() {
             IncrRequest::default()
         } else {
@@ -61,7 +61,7 @@ impl Parameters {
             body::parse_json(bytes, EXAMPLE)?
         };
         let increment = Box::new(increment(self.key, &asked)?);
-        Ok(Command::Increment { increment, condition: self.condition })
+        Ok(WriteRequest::single(KeyCommand::Increment(increment), self.condition))
     }
 }
 
@@ -93,43 +93,25 @@ pub(in crate::http) fn increment(key: Key, asked: &IncrRequest) -> Result<Increm
 /// That takes a separate read, because older releases do not forward the TTL.
 pub(in crate::http) async fn write(
     node: &Node,
-    command: Command,
+    mut request: WriteRequest,
     deadline: Instant,
-) -> Result<(WriteAnswer, Option<u64>), RequestError> {
-    let bounded = has_bound(&command).then(|| command.clone());
-    let written = node.write(command, deadline).await?;
-    let key = bounded.as_ref().and_then(|command| key_at_bound(command, &written.result));
-    let Some(key) = key.cloned() else { return Ok((written, None)) };
+) -> Result<(ShardResponse<WriteResult>, Option<u64>), RequestError> {
+    let written = node.write(&mut request, deadline).await?;
+    let Some(key) = key_at_bound(&request, &written.body).cloned() else {
+        return Ok((written, None));
+    };
     // The response is correct without it.
     let read = Box::pin(node.get(key, Consistency::Lease, deadline)).await.ok();
-    let ends_in = read.and_then(|read| read.found?.expires_in);
+    let ends_in = read.and_then(|read| read.body?.expires_in);
     Ok((written, ends_in.map(|ttl| ttl.0)))
 }
 
-/// Whether a number may meet a bound.
-fn has_bound(command: &Command) -> bool {
-    let has_bound = |it: &Increment| it.min.is_some() || it.max.is_some();
-    if let Command::Transact(transaction) = command {
-        let mut steps = transaction.then.iter().chain(&transaction.otherwise);
-        return steps.any(|step| matches!(step, Step::Increment(it) if has_bound(it)));
-    }
-    matches!(command, Command::Increment { increment, .. } if has_bound(increment))
-}
-
 /// Returns the key whose number would have passed a bound.
-fn key_at_bound<'a>(command: &'a Command, result: &WriteResult) -> Option<&'a Key> {
-    match (command, result) {
-        (Command::Increment { increment, .. }, WriteResult::Uncounted(why)) => {
-            matches!(why, Uncounted::PastBound { .. }).then_some(&increment.key)
-        }
-        (Command::Transact(transaction), WriteResult::Aborted(aborted)) => {
-            let Aborted { succeeded, step, why } = *aborted;
-            let steps = if succeeded { &transaction.then } else { &transaction.otherwise };
-            let step = steps.get(usize::from(step))?;
-            matches!(why, Obstacle::Uncounted(Uncounted::PastBound { .. })).then(|| step.key())
-        }
-        _ => None,
-    }
+fn key_at_bound<'a>(request: &'a WriteRequest, result: &WriteResult) -> Option<&'a Key> {
+    let WriteResult::Aborted { succeeded, index, reason } = *result else { return None };
+    let AbortReason::Increment(IncrementError::PastBound { .. }) = reason else { return None };
+    let skipped = if succeeded { 0 } else { request.commands.len() };
+    request.all_commands().nth(skipped + usize::from(index))?.key()
 }
 
 #[cfg(test)]
@@ -151,11 +133,13 @@ mod tests {
 
     fn command(body: &str) -> Result<Increment, Box<Problem>> {
         let asked = asked("/v1/incr/hits", &json()).expect("good input");
-        let command = asked.command(&json(), body.as_bytes())?;
-        let Command::Increment { increment, condition: Condition::Always } = command else {
-            panic!("{command:?}");
+        let request = asked.command(&json(), body.as_bytes())?;
+        let ([KeyCommand::Increment(increment)], []) =
+            (&request.commands[..], &request.conditions[..])
+        else {
+            panic!("{request:?}");
         };
-        Ok(*increment)
+        Ok(Increment::clone(increment))
     }
 
     fn hits() -> Increment {
@@ -176,7 +160,7 @@ mod tests {
         let asked = asked("/v1/incr/hits", &headers).expect("good input");
         let counting = asked.command(&headers, b"").expect("no body is needed");
         let increment = Box::new(hits());
-        assert_eq!(counting, Command::Increment { increment, condition: Condition::Always });
+        assert_eq!(counting, KeyCommand::Increment(increment).into());
         assert_eq!(command("{}"), Ok(hits()));
     }
 
@@ -204,7 +188,7 @@ mod tests {
         headers.insert("steadfast-route", HeaderValue::from_static("local"));
         let asked_with = asked("/v1/incr?key64=Li4vYQ&timeout=1s", &headers).expect("good input");
         assert_eq!(asked_with.key.as_bytes(), b"../a");
-        assert_eq!(asked_with.condition, Condition::RevisionIs(Revision(7)));
+        assert_eq!(asked_with.condition, Some(Predicate::RevisionIs(Revision(7))));
         assert_eq!((asked_with.route, asked_with.timeout.as_secs()), (Route::Local, 1));
         let problem = asked("/v1/incr/../a", &json()).expect_err("a path cannot carry it");
         assert_eq!(problem.hint.as_deref(), Some("use /v1/incr?key64=Li4vYQ"));

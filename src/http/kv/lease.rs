@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
-use steadfast_raft::node::api::{Consistency, Elsewhere, Found, ReadAnswer, RequestError};
+use steadfast_raft::node::api::{Consistency, Found, Redirect, RequestError, ShardResponse};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::Operation;
 use steadfast_state::entry::call::Output;
@@ -56,7 +56,7 @@ pub(super) struct Times {
 #[derive(Debug)]
 pub(super) struct Fetched {
     /// The current value, if any.
-    pub(super) read: ReadAnswer,
+    pub(super) read: ShardResponse<Option<Found>>,
     /// The version to store with, if this client is to fetch the value.
     pub(super) lease: Option<Revision>,
     /// For how long the value has been stale, if it is.
@@ -105,7 +105,7 @@ pub(super) async fn read(
     node: &Node,
     fetch: &Fetch,
     mut draining: Draining,
-) -> Result<Result<Fetched, Elsewhere>, RequestError> {
+) -> Result<Result<Fetched, Redirect>, RequestError> {
     let key = &fetch.wait.key;
     let mut until = Instant::now() + fetch.wait.longest;
     let mut taken_until = None;
@@ -114,7 +114,7 @@ pub(super) async fn read(
         let began = Instant::now();
         let deadline = began + fetch.wait.timeout;
         let read = node.get(key.clone(), Consistency::Linearizable, deadline).await?;
-        if let Some(found) = &read.found {
+        if let Some(found) = &read.body {
             let stale = fetch.times.stale(found);
             let lease = Some(found.revision).filter(|it| stale.is_some() && fetch.renews(*it));
             let is_enough = stale.is_none_or(|stale| stale <= fetch.times.stale_while_revalidate);
@@ -130,7 +130,7 @@ pub(super) async fn read(
             }
             continue;
         };
-        if read.found.is_none() && taken_until.is_none_or(|it| it <= began) {
+        if read.body.is_none() && taken_until.is_none_or(|it| it <= began) {
             match request_lease(node, key, fetch.times.lease, deadline).await? {
                 LeaseResult::Granted(revision) => {
                     return Ok(Ok(Fetched { read, lease: Some(revision), stale: None }));
@@ -164,7 +164,7 @@ async fn request_lease(
     let words = vec![key.clone().into_bytes(), lease.as_millis().to_string().into()];
     let call = node.call(operation, words).expect("both words were checked");
     let answered = node.run(&mut vec![call], Consistency::Linearizable, deadline).await?;
-    match answered.outputs.iter().flatten().next() {
+    match answered.body.first() {
         Some(Output::Integer(number)) => Ok(match u64::try_from(*number) {
             Ok(revision) => LeaseResult::Granted(Revision(revision)),
             Err(_below_zero) => LeaseResult::Taken(Duration::from_millis(number.unsigned_abs())),
@@ -178,8 +178,8 @@ mod tests {
     use bytes::Bytes;
     use futures_util::future::join_all;
     use steadfast_codec::types::Value;
-    use steadfast_raft::node::api::WriteResult;
-    use steadfast_state::entry::{Command, Condition};
+    use steadfast_state::entry::reply::{KeyResult, WriteResult};
+    use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
     use tokio::sync::watch;
     use tokio::time::sleep;
 
@@ -195,14 +195,20 @@ mod tests {
         Key::try_from(Bytes::from(name)).expect("short")
     }
 
-    async fn write(node: &Node, command: Command) -> WriteResult {
+    async fn write(node: &Node, request: WriteRequest) -> WriteResult {
         let deadline = Instant::now() + 10 * SECOND;
-        node.write(command, deadline).await.expect("it is alone").result
+        node.write(request, deadline).await.expect("it is alone").body
     }
 
-    async fn put(node: &Node, name: &'static str, ttl_s: u64, condition: Condition) -> WriteResult {
+    async fn put(
+        node: &Node,
+        name: &'static str,
+        ttl_s: u64,
+        condition: Option<Predicate>,
+    ) -> WriteResult {
         let (key, value) = (key(name), Value::try_from(Bytes::from("v")).expect("short"));
-        write(node, Command::Put { key, value, ttl: Some(TtlMs(ttl_s * 1_000)), condition }).await
+        let put = KeyCommand::Put { key, value, ttl: Some(TtlMs(ttl_s * 1_000)) };
+        write(node, WriteRequest::single(put, condition)).await
     }
 
     /// Requests a key with this stale period, in seconds.
@@ -228,12 +234,12 @@ mod tests {
             let caller = async || {
                 let fetched = request_lease(&node, "page", [0, 0]).await;
                 let Some(lease) = fetched.lease else {
-                    assert!(fetched.read.found.is_some(), "it has waited for the value");
+                    assert!(fetched.read.body.is_some(), "it has waited for the value");
                     return 0;
                 };
                 sleep(SECOND).await;
-                let stored = put(&node, "page", 60, Condition::RevisionIs(lease)).await;
-                assert!(matches!(stored, WriteResult::Stored { created: true, .. }));
+                let stored = put(&node, "page", 60, Some(Predicate::RevisionIs(lease))).await;
+                assert!(matches!(stored.results(), [KeyResult::Stored { created: true, .. }]));
                 1
             };
             let fetched = join_all((0..CALLERS).map(|_| caller())).await;
@@ -247,38 +253,37 @@ mod tests {
             let lease = request_lease(&node, "page", [0, 0]).await.lease.expect("nobody else asks");
             let (next, deleted) = tokio::join!(request_lease(&node, "page", [0, 0]), async {
                 sleep(SECOND).await;
-                write(&node, Command::Delete { key: key("page"), condition: Condition::Always })
-                    .await
+                write(&node, KeyCommand::Delete(key("page")).into()).await
             });
-            assert!(matches!(deleted, WriteResult::Deleted { existed: false, .. }));
-            let old = put(&node, "page", 60, Condition::RevisionIs(lease)).await;
+            assert!(matches!(deleted.results(), [KeyResult::Deleted { existed: false }]));
+            let old = put(&node, "page", 60, Some(Predicate::RevisionIs(lease))).await;
             assert_eq!(old, WriteResult::ConditionFailed { current: None });
             let next = next.lease.expect("who waited is asked at once");
-            let new = put(&node, "page", 60, Condition::RevisionIs(next)).await;
-            assert!(matches!(new, WriteResult::Stored { created: true, .. }));
+            let new = put(&node, "page", 60, Some(Predicate::RevisionIs(next))).await;
+            assert!(matches!(new.results(), [KeyResult::Stored { created: true, .. }]));
         });
     }
 
     #[test]
     fn a_stale_value_will_do_while_one_renews_it() {
         with_node(1, async |node| {
-            put(&node, "old", 60, Condition::Always).await;
+            put(&node, "old", 60, None).await;
             let fresh = request_lease(&node, "old", [20, 0]).await;
             assert_eq!((fresh.lease, fresh.stale), (None, None));
             sleep(50 * SECOND).await;
             let first = request_lease(&node, "old", [20, 0]).await;
             let lease = first.lease.expect("it is the first to see it");
-            assert!(first.read.found.is_some() && Some(9 * SECOND) < first.stale);
+            assert!(first.read.body.is_some() && Some(9 * SECOND) < first.stale);
             let second = request_lease(&node, "old", [20, 0]).await;
             assert!(second.lease.is_none() && Some(9 * SECOND) < second.stale);
             // A client that accepts it only on error waits for the refresh.
             let renew = async {
                 sleep(SECOND).await;
-                put(&node, "old", 60, Condition::RevisionIs(lease)).await
+                put(&node, "old", 60, Some(Predicate::RevisionIs(lease))).await
             };
             let (third, _) = tokio::join!(request_lease(&node, "old", [0, 20]), renew);
             assert_eq!((third.lease, third.stale), (None, None));
-            assert_ne!(third.read.found.expect("it is there").revision, lease);
+            assert_ne!(third.read.body.expect("it is there").revision, lease);
         });
     }
 }

@@ -8,7 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_raft::node::api::{RequestError, Route};
 use steadfast_raft::service::Node;
-use steadfast_state::entry::Command;
+use steadfast_state::entry::request::{KeyCommand, RequestMode, WriteRequest};
 use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ mod request;
 mod txn;
 mod wait;
 
-pub(super) use answer::uncounted_because;
+pub(super) use answer::abort_problem;
 pub(super) use incr::{increment, write as write_counted};
 use request::{Operation, Parameters};
 pub(super) use request::{consistency, route, ttl};
@@ -121,9 +121,11 @@ async fn run_key_request(
         Operation::Put { key, ttl, condition } => {
             let bytes = body::read(body, limits::VALUE_BYTES_MAX, deadline).await?;
             let value = Value::try_from(bytes).expect("the body was read up to this bound");
-            Command::Put { key, value, ttl, condition }
+            WriteRequest::single(KeyCommand::Put { key, value, ttl }, condition)
         }
-        Operation::Delete { key, condition } => Command::Delete { key, condition },
+        Operation::Delete { key, condition } => {
+            WriteRequest::single(KeyCommand::Delete(key), condition)
+        }
     };
     write(&node, command, deadline, &head.uri).await
 }
@@ -168,10 +170,12 @@ async fn run_command(app: &App, request: Request) -> Handled {
     app.capacity.read(deadline, || run(call.clone())).await
 }
 
-async fn write(node: &Node, command: Command, deadline: Instant, uri: &Uri) -> Handled {
-    match incr::write(node, command, deadline).await {
+async fn write(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri) -> Handled {
+    let is_single = request.mode == RequestMode::Single;
+    let render = if is_single { answer::written } else { answer::transacted };
+    match incr::write(node, request, deadline).await {
         Ok((written, ends_in_ms)) => {
-            let mut response = answer::written(&written, ends_in_ms);
+            let mut response = render(&written, ends_in_ms);
             if let Some(stages) = written.stages {
                 response.extensions_mut().insert(stages);
             }
@@ -184,7 +188,7 @@ async fn write(node: &Node, command: Command, deadline: Instant, uri: &Uri) -> H
 /// Turns a failed request into a problem or a redirect.
 fn error_or_redirect(error: &RequestError, wanted: RequestKind, node: &Node, uri: &Uri) -> Handled {
     match error {
-        RequestError::Elsewhere(elsewhere) => Ok(answer::elsewhere(elsewhere, node.route(), uri)),
+        RequestError::Redirect(elsewhere) => Ok(answer::elsewhere(elsewhere, node.route(), uri)),
         RequestError::NotApplied(_) | RequestError::Unknown(_) => {
             Err(request_error(error, wanted, &node.status()))
         }

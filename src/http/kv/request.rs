@@ -17,7 +17,7 @@ use steadfast_cli::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{Consistency, Route};
-use steadfast_state::entry::Condition;
+use steadfast_state::entry::request::Predicate;
 
 use super::body;
 use super::condition::{self, Versions};
@@ -75,14 +75,14 @@ pub(super) enum Operation {
         /// The time to live.
         ttl: Option<TtlMs>,
         /// The precondition.
-        condition: Condition,
+        condition: Option<Predicate>,
     },
     /// Remove it.
     Delete {
         /// Which one.
         key: Key,
         /// The precondition.
-        condition: Condition,
+        condition: Option<Predicate>,
     },
 }
 
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn put_with(request: &[&str]) -> (Option<TtlMs>, Condition, Duration) {
+    fn put_with(request: &[&str]) -> (Option<TtlMs>, Option<Predicate>, Duration) {
         let asked = parse(request).expect("good input");
         match asked.operation {
             Operation::Put { ttl, condition, .. } => (ttl, condition, asked.timeout),
@@ -532,10 +532,10 @@ mod tests {
     #[test]
     fn conditions_are_read_or_refused() {
         let put = |header: &str| put_with(&["PUT /v1/kv/a", header]).1;
-        assert_eq!(put_with(&["PUT /v1/kv/a"]).1, Condition::Always);
-        assert_eq!(put("If-None-Match:*"), Condition::Absent);
-        assert_eq!(put("If-Match:*"), Condition::Present);
-        assert_eq!(put("If-Match:\"7\""), Condition::RevisionIs(Revision(7)));
+        assert_eq!(put_with(&["PUT /v1/kv/a"]).1, None);
+        assert_eq!(put("If-None-Match:*"), Some(Predicate::Absent));
+        assert_eq!(put("If-Match:*"), Some(Predicate::Present));
+        assert_eq!(put("If-Match:\"7\""), Some(Predicate::RevisionIs(Revision(7))));
         for bad in [
             "If-Match:7",
             "If-Match:",
@@ -609,7 +609,7 @@ mod tests {
     #[test]
     fn deletes_have_their_conditions_too() {
         let deleted = parse(&["DELETE /v1/kv/a", "If-Match:\"7\""]).expect("good").operation;
-        let condition = Condition::RevisionIs(Revision(7));
+        let condition = Some(Predicate::RevisionIs(Revision(7)));
         assert_eq!(deleted, Operation::Delete { key: key(b"a"), condition });
     }
 

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, Uri};
 use steadfast_cli::api::number::Exact;
-use steadfast_cli::api::ops::{DeleteResult, GetResult, IncrResult, OpResult, PutResult};
+use steadfast_cli::api::ops::Op;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
+use steadfast_codec::Encode;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, LogTime, Revision, Slot};
-use steadfast_raft::node::api::{Facts, Route};
-use steadfast_state::entry::transaction::{Check, Step, StepResult, Test, Transacted, Transaction};
-use steadfast_state::entry::{Command, Condition, codec};
+use steadfast_codec::types::{Revision, Slot};
+use steadfast_raft::node::api::{ResponseHeader, Route};
+use steadfast_state::entry::reply::KeyResult;
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
 
 use super::{body, request};
 use crate::http::auth;
-use crate::http::ops::{self, ParsedOp, bad_condition};
+use crate::http::ops::{self, bad_condition};
 use crate::http::problem::ErrorCode;
 use crate::http::query::{Name, Query};
 
@@ -51,7 +52,7 @@ impl Parameters {
 }
 
 /// Reads the body.
-pub(super) fn parse(bytes: &[u8]) -> Result<Command, Box<Problem>> {
+pub(super) fn parse(bytes: &[u8]) -> Result<WriteRequest, Box<Problem>> {
     let asked: TxnRequest = body::parse_json(bytes, EXAMPLE)?;
     let items = asked.conditions.len() + asked.then.len() + asked.otherwise.len();
     if !(1..=limits::TRANSACTION_ITEMS_MAX).contains(&items) {
@@ -65,70 +66,59 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Command, Box<Problem>> {
     }
     let conditions = asked.conditions.into_iter().enumerate();
     let checks = conditions.map(|(i, it)| check(it, &format!("if[{i}]"))).collect::<Result<_, _>>();
-    let transaction = Transaction {
-        checks: checks?,
-        then: steps(asked.then, "then")?,
-        otherwise: steps(asked.otherwise, "else")?,
-        found_bytes_max: limits::TRANSACTION_FOUND_BYTES_MAX,
-    };
+    let transaction = WriteRequest::transaction(
+        checks?,
+        commands(asked.then, "then")?,
+        commands(asked.otherwise, "else")?,
+        limits::TRANSACTION_FOUND_BYTES_MAX,
+    );
     check_slots(&transaction)?;
-    let command = Command::Transact(Box::new(transaction));
-    let bytes = codec::command_bytes(&command);
+    let bytes = transaction.encoded_len();
     if limits::TRANSACTION_BYTES_MAX < bytes {
         let max = limits::TRANSACTION_BYTES_MAX;
         let detail = format!("it has {bytes} bytes of keys and values; the limit is {max}");
         let hint = "split it, or write large values separately";
         return Err(ErrorCode::TooLarge.with_title("The transaction is too large", detail, hint));
     }
-    Ok(command)
+    Ok(transaction)
 }
 
-fn check(condition: TxnCondition, place: &str) -> Result<Check, Box<Problem>> {
+fn check(condition: TxnCondition, place: &str) -> Result<Condition, Box<Problem>> {
     let TxnCondition { key, key64, exists, revision, value, value64 } = condition;
     let key = ops::key(key, key64, place)?;
     let has_value = value.is_some() || value64.is_some();
-    let test = match (exists, revision, has_value) {
-        (Some(false), None, false) => Test::Absent,
-        (Some(true), None, false) => Test::Present,
-        (None, Some(Exact(revision)), false) => Test::RevisionIs(Revision(revision)),
-        (None, None, true) => Test::ValueIs(ops::value(value, value64, place)?),
+    let predicate = match (exists, revision, has_value) {
+        (Some(false), None, false) => Predicate::Absent,
+        (Some(true), None, false) => Predicate::Present,
+        (None, Some(Exact(revision)), false) => Predicate::RevisionIs(Revision(revision)),
+        (None, None, true) => Predicate::ValueIs(ops::value(value, value64, place)?),
         _ => {
             let detail = format!("{place} must have one of exists, revision and value");
             let hint = "{\"key\": \"{a}1\", \"revision\": \"7\"}";
             return Err(bad_condition(detail, hint));
         }
     };
-    Ok(Check { key, test })
+    Ok(Condition { key, predicate })
 }
 
-fn steps(
-    operations: Vec<steadfast_cli::api::ops::Op>,
-    list: &str,
-) -> Result<Vec<Step>, Box<Problem>> {
-    let operations = operations.into_iter().enumerate();
-    operations.map(|(i, op)| step(ops::typed(op, &format!("{list}[{i}]"))?, list, i)).collect()
-}
-
-fn step(typed: ParsedOp, list: &str, at: usize) -> Result<Step, Box<Problem>> {
-    let (step, condition) = match typed {
-        ParsedOp::Get(key) => (Step::Get { key }, Condition::Always),
-        ParsedOp::Put { key, value, ttl, condition } => (Step::Put { key, value, ttl }, condition),
-        ParsedOp::Delete { key, condition } => (Step::Delete { key }, condition),
-        ParsedOp::Increment { increment, condition } => (Step::Increment(increment), condition),
+fn commands(operations: Vec<Op>, list: &str) -> Result<Vec<KeyCommand>, Box<Problem>> {
+    let command = |(at, op): (usize, Op)| {
+        let place = format!("{list}[{at}]");
+        let (command, None) = ops::typed(op, &place)? else {
+            let detail =
+                format!("{place}: an operation in a transaction cannot have its own condition");
+            return Err(bad_condition(detail, "put it into the transaction's \"if\""));
+        };
+        Ok(command)
     };
-    if condition == Condition::Always {
-        return Ok(step);
-    }
-    let detail =
-        format!("{list}[{at}]: an operation in a transaction cannot have its own condition");
-    Err(bad_condition(detail, "put it into the transaction's \"if\""))
+    operations.into_iter().enumerate().map(command).collect()
 }
 
 /// Rejects cross-slot keys, which may be in different shards.
-fn check_slots(transaction: &Transaction) -> Result<(), Box<Problem>> {
-    let mut slots: BTreeMap<Slot, Vec<&Key>> = BTreeMap::new();
+fn check_slots(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
+    let mut slots: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
     for key in transaction.keys() {
-        let keys = slots.entry(Slot::of(key)).or_default();
+        let keys = slots.entry(Slot::of_bytes(key)).or_default();
         if keys.len() <= NAMED_MAX && !keys.contains(&key) {
             keys.push(key);
         }
@@ -137,7 +127,11 @@ fn check_slots(transaction: &Transaction) -> Result<(), Box<Problem>> {
         return Ok(());
     }
     let named = slots.iter().take(NAMED_MAX).map(|(slot, keys)| {
-        let names = keys.iter().take(NAMED_MAX).map(|key| format!("{key:?}")).collect::<Vec<_>>();
+        let names = keys
+            .iter()
+            .take(NAMED_MAX)
+            .map(|key| key.escape_ascii().to_string())
+            .collect::<Vec<_>>();
         let more = if NAMED_MAX < keys.len() { ", ..." } else { "" };
         format!("slot {slot}: {}{more}", names.join(", "))
     });
@@ -148,48 +142,27 @@ fn check_slots(transaction: &Transaction) -> Result<(), Box<Problem>> {
 }
 
 /// Returns the result of a transaction, fit for JSON.
-pub(super) fn answer(transacted: &Transacted, facts: &Facts) -> TxnAnswer {
-    let revision = Exact(facts.applied.0);
-    let left_ms =
-        |deadline: Option<LogTime>| Some(deadline?.0.saturating_sub(facts.log_time.0).max(1));
-    let results = transacted.results.iter().map(|result| match result {
-        StepResult::FoundItem(None) => OpResult::Get(GetResult::default()),
-        StepResult::FoundItem(Some(got)) => {
-            let left_ms = left_ms(got.deadline);
-            OpResult::Get(ops::found(got.value.as_bytes(), got.revision, left_ms))
-        }
-        StepResult::Stored { created, deadline } => {
-            let expires_in_ms = left_ms(*deadline);
-            OpResult::Put(PutResult { created: *created, revision, expires_in_ms })
-        }
-        StepResult::Deleted { existed } => OpResult::Delete(DeleteResult { existed: *existed }),
-        StepResult::Counted(counted) => OpResult::Incr(IncrResult {
-            value: Exact(counted.value),
-            created: counted.created,
-            revision,
-            expires_in_ms: left_ms(counted.deadline),
-        }),
-    });
-    TxnAnswer {
-        succeeded: transacted.succeeded,
-        revision: transacted.changed.then_some(revision),
-        results: results.collect(),
-    }
+pub(super) fn answer(
+    succeeded: bool,
+    changed: bool,
+    results: &[KeyResult],
+    header: &ResponseHeader,
+) -> TxnAnswer {
+    let results = results.iter().map(|result| ops::result(result, header)).collect();
+    TxnAnswer { succeeded, revision: changed.then_some(Exact(header.applied.0)), results }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use steadfast_codec::types::{NodeId, ShardId, Value};
-    use steadfast_state::entry::increment::Counted;
-    use steadfast_state::entry::transaction::FoundItem;
+    use steadfast_codec::types::{LogTime, NodeId, ShardId, Value};
+    use steadfast_state::entry::increment::IncrementResult;
+    use steadfast_state::entry::reply::VersionedValue;
 
     use super::*;
 
-    fn transaction(json: &str) -> Result<Transaction, Box<Problem>> {
-        let command = parse(json.as_bytes())?;
-        let Command::Transact(transaction) = command else { panic!("{command:?}") };
-        Ok(*transaction)
+    fn transaction(json: &str) -> Result<WriteRequest, Box<Problem>> {
+        parse(json.as_bytes())
     }
 
     #[track_caller]
@@ -209,14 +182,22 @@ mod tests {
             "else": [{"delete": {"key": "{a}1"}}, {"incr": {"key": "{a}n", "by": "2"}}]}"#,
         );
         let read = read.expect("good input");
-        let tests: Vec<_> = read.checks.into_iter().map(|check| check.test).collect();
+        let tests: Vec<_> = read.conditions.iter().map(|it| it.predicate.clone()).collect();
         let value = Value::try_from(Bytes::from_static(b"\xff")).expect("short");
-        let expected =
-            [Test::RevisionIs(Revision(7)), Test::Absent, Test::Present, Test::ValueIs(value)];
+        let expected = [
+            Predicate::RevisionIs(Revision(7)),
+            Predicate::Absent,
+            Predicate::Present,
+            Predicate::ValueIs(value),
+        ];
         assert_eq!(tests, expected);
-        assert!(matches!(&read.then[..], [Step::Put { ttl: Some(_), .. }, Step::Get { .. }]));
+        assert!(matches!(
+            &read.commands[..],
+            [KeyCommand::Put { ttl: Some(_), .. }, KeyCommand::Get(_)]
+        ));
+        let otherwise: Vec<_> = read.all_commands().skip(2).collect();
         assert!(
-            matches!(&read.otherwise[..], [Step::Delete { .. }, Step::Increment(it)] if it.by == 2)
+            matches!(otherwise[..], [KeyCommand::Delete(_), KeyCommand::Increment(it)] if it.by == 2)
         );
     }
 
@@ -263,18 +244,14 @@ mod tests {
     fn each_operation_has_its_result() {
         let deadline = Some(LogTime(1_500));
         let value = Value::try_from(Bytes::from_static(b"v")).expect("short");
-        let transacted = Transacted {
-            succeeded: true,
-            changed: true,
-            results: vec![
-                StepResult::FoundItem(None),
-                StepResult::FoundItem(Some(FoundItem { value, revision: Revision(3), deadline })),
-                StepResult::Stored { created: true, deadline: None },
-                StepResult::Deleted { existed: false },
-                StepResult::Counted(Counted { value: i64::MAX, created: false, deadline }),
-            ],
-        };
-        let facts = Facts {
+        let results = [
+            KeyResult::Found(None),
+            KeyResult::Found(Some(VersionedValue { value, revision: Revision(3), deadline })),
+            KeyResult::Stored { created: true, deadline: None },
+            KeyResult::Deleted { existed: false },
+            KeyResult::Incremented(IncrementResult { value: i64::MAX, created: false, deadline }),
+        ];
+        let header = ResponseHeader {
             shard: ShardId(1),
             node: NodeId(1),
             leader: None,
@@ -283,7 +260,7 @@ mod tests {
             log_time: LogTime(1_000),
             map_epoch: steadfast_codec::types::Epoch(1),
         };
-        let json = serde_json::to_value(answer(&transacted, &facts)).expect("JSON");
+        let json = serde_json::to_value(answer(true, true, &results, &header)).expect("JSON");
         let expected = serde_json::json!({
             "succeeded": true,
             "revision": "9",
@@ -297,7 +274,6 @@ mod tests {
             ],
         });
         assert_eq!(json, expected);
-        let nothing = Transacted { succeeded: false, changed: false, results: vec![] };
-        assert_eq!(answer(&nothing, &facts).revision, None);
+        assert_eq!(answer(false, false, &[], &header).revision, None);
     }
 }

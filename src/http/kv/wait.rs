@@ -10,7 +10,7 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, TtlMs};
 use steadfast_raft::node::api::{
-    Bound, Consistency, Elsewhere, Found, ReadAnswer, Refusal, RequestError, Route,
+    Bound, Consistency, Found, Redirect, Refusal, RequestError, Route, ShardResponse,
 };
 use steadfast_raft::replica::waits::KeyWait;
 use steadfast_raft::service::Node;
@@ -61,7 +61,7 @@ pub(super) enum Wakeup {
 impl Wakeup {
     /// Registers for a key. Returns a redirect if there is no local replica and forwarding is
     /// disabled.
-    pub(super) fn of(node: &Node, key: &Key) -> Result<Result<Self, Elsewhere>, RequestError> {
+    pub(super) fn of(node: &Node, key: &Key) -> Result<Result<Self, Redirect>, RequestError> {
         Ok(Ok(match node.wait_for(key)? {
             Waiting::Here(place) => Self::Here(place),
             Waiting::Elsewhere(_) if node.route() == Route::Proxy => {
@@ -87,7 +87,7 @@ pub(super) async fn read(
     node: &Node,
     wait: &Wait,
     mut draining: Draining,
-) -> Result<Result<ReadAnswer, Elsewhere>, RequestError> {
+) -> Result<Result<ShardResponse<Option<Found>>, Redirect>, RequestError> {
     let mut until = Instant::now() + wait.longest;
     let place = match Wakeup::of(node, &wait.key)? {
         Ok(place) => place,
@@ -97,10 +97,10 @@ pub(super) async fn read(
         let began = Instant::now();
         let deadline = began + wait.timeout;
         let read = node.get(wait.key.clone(), Consistency::Linearizable, deadline).await?;
-        if until <= began || !wait.is_for_more_than(read.found.as_ref()) {
+        if until <= began || !wait.is_for_more_than(read.body.as_ref()) {
             return Ok(Ok(read));
         }
-        let expires_in = read.found.and_then(|found| found.expires_in);
+        let expires_in = read.body.and_then(|found| found.expires_in);
         let expires = expires_in.map(|TtlMs(ms)| Instant::now() + Duration::from_millis(ms));
         tokio::select! {
             biased;

@@ -23,7 +23,7 @@ use serde::Serialize;
 use steadfast_cli::api::problem::{CONTENT_TYPE as PROBLEM_JSON, Leader, Outcome, Problem, Retry};
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::{
-    self, Elsewhere, InitError, Refusal, RequestError, Status, UnknownOutcome,
+    self, InitError, Redirect, Refusal, RequestError, Status, UnknownOutcome,
 };
 use steadfast_state::entry::namespace::Limit;
 
@@ -114,7 +114,7 @@ pub(super) fn request_error(
 ) -> Box<Problem> {
     let detail = error.to_string();
     let mut problem = match error {
-        RequestError::Elsewhere(elsewhere) => return not_leader(elsewhere),
+        RequestError::Redirect(elsewhere) => return not_leader(elsewhere),
         RequestError::NotApplied(Refusal::Forbidden { why }) => {
             return ErrorCode::Forbidden.with_detail(why);
         }
@@ -138,8 +138,8 @@ pub(super) fn request_error(
 }
 
 /// Names the leader to a client that routes by itself.
-pub(super) fn not_leader(elsewhere: &Elsewhere) -> Box<Problem> {
-    let Elsewhere { node, leads, http, .. } = elsewhere;
+pub(super) fn not_leader(elsewhere: &Redirect) -> Box<Problem> {
+    let Redirect { node, leads, http, .. } = elsewhere;
     let hint = if *leads {
         format!("send it to the leader at {http}, or without Steadfast-Route")
     } else {
@@ -210,7 +210,7 @@ fn leader_of(error: &RequestError, status: &Status) -> Option<Leader> {
             | Refusal::OverLimit(_)
             | Refusal::Stopping { .. } => None,
         },
-        RequestError::Elsewhere(elsewhere) => Some(elsewhere.node).filter(|_| elsewhere.leads),
+        RequestError::Redirect(elsewhere) => Some(elsewhere.node).filter(|_| elsewhere.leads),
         RequestError::Unknown(unknown) => match unknown {
             UnknownOutcome::Deadline { shard, .. }
             | UnknownOutcome::LeaderChanged { shard }
@@ -390,8 +390,8 @@ mod tests {
         for (leads, leader) in
             [(true, Some(Leader { id: 2, http: Some(http.clone()) })), (false, None)]
         {
-            let elsewhere = Elsewhere { shard: SHARD, node: NODE, leads, http: http.clone() };
-            let error = RequestError::Elsewhere(elsewhere);
+            let elsewhere = Redirect { shard: SHARD, node: NODE, leads, http: http.clone() };
+            let error = RequestError::Redirect(elsewhere);
             for wanted in [RequestKind::Read, RequestKind::Write] {
                 let problem = request_error(&error, wanted, &status());
                 assert_eq!((problem.status, problem.code.as_str()), (421, "not-led-here"));

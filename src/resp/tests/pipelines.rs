@@ -146,7 +146,7 @@ async fn mutations(port: &Port) -> u64 {
     let mut calls: Vec<Call> = vec![port.node.parse(b"GET", vec!["{a}".into()]).expect("valid")];
     let deadline = Instant::now() + Duration::from_secs(1);
     let read = port.node.run(&mut calls, Consistency::Linearizable, deadline).await;
-    read.expect("it serves").facts.applied.0
+    read.expect("it serves").header.applied.0
 }
 
 /// Runs `work`, and returns the numbers of new mutations that a reader sees meanwhile, and last after it.

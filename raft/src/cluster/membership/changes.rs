@@ -285,7 +285,7 @@ impl Membership {
 
 fn not_begun(error: &RequestError) -> ChangeError {
     match error {
-        RequestError::NotApplied(_) | RequestError::Elsewhere(_) => {
+        RequestError::NotApplied(_) | RequestError::Redirect(_) => {
             ChangeError::Unavailable(error.to_string())
         }
         RequestError::Unknown(_) => ChangeError::Unknown(error.to_string()),

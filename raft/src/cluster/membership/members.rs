@@ -35,10 +35,11 @@ use steadfast_state::machine::meta::{Meta, NodePhase};
 use tokio::time::Instant;
 
 use super::Membership;
-use crate::node::api::{Operation, Route};
+use crate::node::api::Route;
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 use crate::replica::membership::{EffectiveMembership, Members, Step};
+use crate::routing::write::ChangeRequest;
 
 /// Time until a step that had to wait is tried again.
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
@@ -119,7 +120,7 @@ impl Membership {
         if shard.role() == Role::Leader {
             let (slots, epoch) = (record.slots.clone(), record.epoch);
             let own = Command::Own { slots, epoch };
-            let own = Operation::Change { shard: record.group.shard, command: own };
+            let own = ChangeRequest { shard: record.group.shard, command: own };
             self.router
                 .serve(&own, Route::Proxy, deadline)
                 .await

@@ -46,15 +46,16 @@
 
 use bytes::Bytes;
 use steadfast_codec::layout;
-use steadfast_codec::types::{LogTime, Revision, TtlMs};
+use steadfast_codec::types::{LogTime, Revision};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::linearizable::Unconfirmed;
 use super::shared_answer::SharedAnswers;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
-use crate::replica::lookup::{Found, Lookup, Query, ReadFailure};
+use crate::replica::lookup::{Query, ReadFailure};
 use crate::replica::machine::Progress;
+use crate::replica::response::{Guarantee, ShardResponse};
 use crate::replica::rpc::Rpc;
 use crate::replica::rpc::messages::{check_target, decode_request, encode_answer};
 use crate::transport::frame::{Reason, Refused};
@@ -96,11 +97,11 @@ pub async fn run(shard: Shard, mut asked: SharedAnswers<Option<ReadIndex>>) {
 
 impl Shard {
     /// Looks a key up, linearizably, at this replica, which need not lead.
-    pub async fn read_by_index(
+    pub(crate) async fn read_by_index<Q: Query>(
         &self,
-        query: &Query,
+        query: &Q,
         deadline: Instant,
-    ) -> Result<Lookup, ReadFailure> {
+    ) -> Result<ShardResponse<Q::Body>, ReadFailure> {
         let asked = async { self.inner.indexes.ask()?.answer().await };
         let index = match timeout_at(deadline, asked).await {
             Ok(Ok(Some(index))) => index,
@@ -115,8 +116,11 @@ impl Shard {
             if self.halted().is_some() {
                 return Err(ReadFailure::Halted);
             }
-            match self.look_up_as_of(query, |_| Some(index.stamp), deadline).await? {
-                Ok(lookup) => return Ok(older(lookup, answered)),
+            match query.look_up(self, |_| Some(index.stamp), deadline).await? {
+                Ok((header, mut body)) => {
+                    Q::age(&mut body, answered.elapsed());
+                    return Ok(ShardResponse::new(header, Guarantee::Linearizable, body));
+                }
                 Err(due) => self.passed(due, deadline).await?,
             }
         }
@@ -179,15 +183,6 @@ impl Shard {
         let (index, applied) = (content.position?.index, content.state.applied());
         Some(ReadIndex { index, applied, stamp })
     }
-}
-
-/// Subtracts the time elapsed since `since` from the TTL.
-fn older(mut lookup: Lookup, since: Instant) -> Lookup {
-    if let Found::Value(Some((_, _, Some(TtlMs(left_ms))))) = &mut lookup.found {
-        let passed_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        *left_ms = left_ms.saturating_sub(passed_ms).max(1);
-    }
-    lookup
 }
 
 layout!(struct ReadIndex as Rpc { index, applied, stamp });

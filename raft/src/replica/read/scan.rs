@@ -243,18 +243,23 @@ fn stretch(state: &State, keys: Vec<Listed>, upto: Option<&[u8]>) -> ScanPage {
 #[cfg(test)]
 mod tests {
     use steadfast_codec::types::{Slot, Value};
-    use steadfast_state::entry::{Command, Condition, Entry};
+    use steadfast_state::entry::request::KeyCommand;
+    use steadfast_state::entry::{Command, Entry};
 
     use super::*;
 
     fn state(names: &[(&str, Option<u64>)]) -> State {
         let all = Slot::new(0).expect("a slot")..=Slot::new(Slot::COUNT - 1).expect("a slot");
         let mut commands = vec![Command::Own { slots: vec![all], epoch: Epoch(1) }];
-        commands.extend(names.iter().map(|(name, ttl)| Command::Put {
-            key: Key::try_from(Bytes::copy_from_slice(name.as_bytes())).expect("short"),
-            value: Value::try_from(Bytes::copy_from_slice(name.as_bytes())).expect("short"),
-            ttl: ttl.map(TtlMs),
-            condition: Condition::Always,
+        commands.extend(names.iter().map(|(name, ttl)| {
+            Command::Write(
+                KeyCommand::Put {
+                    key: Key::try_from(Bytes::copy_from_slice(name.as_bytes())).expect("short"),
+                    value: Value::try_from(Bytes::copy_from_slice(name.as_bytes())).expect("short"),
+                    ttl: ttl.map(TtlMs),
+                }
+                .into(),
+            )
         }));
         let mut state = State::default();
         state.apply(&Entry { stamp: LogTime(100), expired_max: 0, eviction: None, commands });

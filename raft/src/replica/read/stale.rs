@@ -29,7 +29,8 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::replica::Shard;
 use crate::replica::history::History;
-use crate::replica::lookup::{Lookup, Query, ReadFailure};
+use crate::replica::lookup::{Query, ReadFailure};
+use crate::replica::response::{Guarantee, ShardResponse};
 use crate::sys::clock::Clock;
 use crate::sys::runtime::watch;
 
@@ -114,14 +115,16 @@ impl Freshness {
 }
 
 impl Shard {
-    /// Reads the local state if it is no staler than `max`, and returns its maximum age along with the result.
-    pub async fn read_stale(
+    /// Reads the local state if it is no staler than `max`.
+    pub(crate) async fn read_stale<Q: Query>(
         &self,
-        query: &Query,
+        query: &Q,
         max: Option<Duration>,
         deadline: Instant,
-    ) -> Result<(Lookup, Duration), ReadFailure> {
-        self.stale(|| self.look_up(query, deadline), max, deadline).await
+    ) -> Result<ShardResponse<Q::Body>, ReadFailure> {
+        let look = || self.look_up(query, deadline);
+        let ((header, body), staleness) = self.stale(look, max, deadline).await?;
+        Ok(ShardResponse::new(header, Guarantee::Stale { staleness }, body))
     }
 
     /// Runs `look` on the local state if it is no staler than `max`, and returns the result and the maximum

@@ -13,7 +13,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
 
 use super::{ShardSnapshots, load};
-use crate::replica::content::Content;
+use crate::replica::content::{Committed, Content};
 use crate::replica::log::to_raft;
 use crate::replica::snapshots::compaction::SnapshotQueue;
 use crate::snapshot::{SnapshotError, Snapshots};
@@ -117,7 +117,7 @@ impl Content {
                 break;
             }
             let entry = to_raft(entry)?;
-            self.apply(&entry.log_id, &entry.payload, None)?;
+            self.apply(&Committed::decode(entry.log_id, entry.payload, None)?);
             next += 1;
         }
         if next == from {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, poll};
 use openraft::RaftLogReader;
-use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader};
+use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::testing::log::{StoreBuilder, Suite};
 use steadfast_codec::types::{Boot, DirectoryId, GroupId, LogPosition, NodeId, ReplicaId, ShardId};
@@ -124,17 +124,14 @@ fn a_forward_was_never_appended() {
         [ForwardReason::NotLeader, ForwardReason::LeadershipTransfer, ForwardReason::LeaseExpired]
     {
         let error = ClientWriteError::ForwardToLeader(forward(reason));
-        assert_eq!(propose::of_write(&error), ProposalError::NotAppended(reason));
+        assert_eq!(propose::of_write(&error), ProposalError::NotLeader);
     }
 }
 
 #[test]
 fn what_was_appended_and_lost_is_unknown() {
     let error = ClientWriteError::LogEntryDiscarded(forward(ForwardReason::NotLeader));
-    assert_eq!(propose::of_write(&error), ProposalError::Unknown);
-    for fatal in [Fatal::<Types>::Panicked, Fatal::Stopped] {
-        assert!(matches!(propose::of_fatal(&fatal), ProposalError::Halted(_)), "{fatal}");
-    }
+    assert_eq!(propose::of_write(&error), ProposalError::LeaderChanged);
 }
 
 const SHARDS: u32 = 5;

@@ -5,9 +5,10 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     ClusterId, Epoch, Key, Release, ReplicaId, Sequence, Slot, Term, Value,
 };
-use steadfast_state::entry::call::{Batch, Call};
+use steadfast_state::entry::call::Call;
 use steadfast_state::entry::eviction::Policy;
-use steadfast_state::entry::{Command, Condition, codec};
+use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
+use steadfast_state::entry::{Command, codec};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
@@ -121,12 +122,14 @@ fn submit(shard: &Shard, wal: &Wal, command: Command) -> Submitted {
 }
 
 fn put(value: usize) -> Command {
-    Command::Put {
-        key: Key::try_from(Bytes::from_static(b"k")).unwrap(),
-        value: Value::try_from(Bytes::from(vec![7; value])).unwrap(),
-        ttl: None,
-        condition: Condition::Always,
-    }
+    Command::Write(
+        KeyCommand::Put {
+            key: Key::try_from(Bytes::from_static(b"k")).unwrap(),
+            value: Value::try_from(Bytes::from(vec![7; value])).unwrap(),
+            ttl: None,
+        }
+        .into(),
+    )
 }
 
 /// Runs a test with its seed, within a simulated minute.
@@ -276,15 +279,18 @@ async fn a_stale_read_is_as_old_as_the_state_that_it_saw() {
 async fn a_replica_stops_at_what_a_later_release_wrote() {
     let made_up = Call { operation: 60_000, words: vec!["k".into()] };
     let later = Release { minor: Release::LATEST.minor + 1, ..Release::LATEST };
+    let batch = |calls: Vec<Call>, release| {
+        WriteRequest::batch(Vec::new(), calls, BatchOptions { release, ..Default::default() })
+    };
     for (batch, why) in [
-        (Batch { calls: vec![made_up], ..Batch::default() }, "operation 60000 is unknown"),
-        (Batch { release: later, ..Batch::default() }, &format!("it needs release {later}")),
+        (batch(vec![made_up], Release::FIRST), "operation 60000 is unknown"),
+        (batch(Vec::new(), later), &format!("it needs release {later}")),
     ] {
         simulated(async {
             let wal = log(Duration::from_millis(1));
             let shard = shard(1, &wal, &Pacer::default()).await;
             let position = shard.content().position;
-            let submitted = [Command::Run(batch.into()), put(1)].map(|it| submit(&shard, &wal, it));
+            let submitted = [Command::Write(batch), put(1)].map(|it| submit(&shard, &wal, it));
             for Submitted { reply, .. } in submitted {
                 assert!(!matches!(reply.await, Ok(Ok(_))), "it went on");
             }

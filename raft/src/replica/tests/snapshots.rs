@@ -9,7 +9,8 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{
     Boot, DirectoryId, Epoch, Key, LogPosition, LogTime, NodeId, ReplicaId, Slot, Term, Value,
 };
-use steadfast_state::entry::{Command, Condition, Entry};
+use steadfast_state::entry::request::KeyCommand;
+use steadfast_state::entry::{Command, Entry};
 
 use super::GROUP;
 use crate::replica::content::Content;
@@ -93,7 +94,7 @@ fn entry(index: u64) -> Entry {
     let value = Value::try_from(Bytes::from_static(b"v")).expect("a short value");
     let commands = match index {
         0 => vec![Command::Own { slots: vec![slots], epoch: Epoch(1) }],
-        _ => vec![Command::Put { key, value, ttl: None, condition: Condition::Always }],
+        _ => vec![Command::Write(KeyCommand::Put { key, value, ttl: None }.into())],
     };
     Entry { stamp: LogTime(1_000 + index), expired_max: 1, eviction: None, commands }
 }

@@ -5,3 +5,4 @@ pub mod eviction;
 pub mod pacer;
 pub mod propose;
 pub mod scripts;
+mod submit;

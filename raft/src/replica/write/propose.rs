@@ -21,13 +21,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, ForwardReason};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason};
 use openraft::raft::ClientWriteResult;
 use openraft::{Raft, ServerState};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Term};
 use steadfast_state::entry::eviction::EVICTION_BYTES;
-use steadfast_state::entry::{Command, Entry, Reply, codec};
+use steadfast_state::entry::reply::Reply;
+use steadfast_state::entry::request::{KeyCommand, RequestMode, WriteRequest};
+use steadfast_state::entry::{Command, Entry, codec};
 use steadfast_state::machine::effects::{Effects, ScriptReply};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -94,15 +96,6 @@ pub struct Submitted {
     pub ticket: Ticket,
     /// Its reply. Closed if the replica stopped.
     pub reply: oneshot::Receiver<Result<Done, ProposalError>>,
-}
-
-/// The limit that a command hit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Overload {
-    /// Too many commands.
-    Count,
-    /// Too many bytes of commands.
-    Bytes,
 }
 
 /// The commands that are queued or part of an entry whose outcome is unknown.
@@ -203,10 +196,10 @@ pub fn queue(
 
 impl Proposer {
     /// Queues a command that the log has room for, unless a limit is hit.
-    pub fn submit(&self, command: Command, room: Room) -> Result<Submitted, Overload> {
+    pub fn submit(&self, command: Command, room: Room) -> Result<Submitted, ProposalError> {
         let bytes = codec::command_bytes(&command);
         if !self.held.take(bytes) {
-            return Err(Overload::Bytes);
+            return Err(ProposalError::TooManyBytes);
         }
         let (sender, reply) = oneshot::channel();
         let ticket = Ticket::default();
@@ -218,10 +211,11 @@ impl Proposer {
         if let Err(error) = self.queue.try_send(proposal) {
             self.pacer.dequeued(1);
             self.held.release(bytes);
-            let TrySendError::Closed(refused) = error else { return Err(Overload::Count) };
+            let TrySendError::Closed(refused) = error else {
+                return Err(ProposalError::TooManyCommands);
+            };
             // The replica has just stopped; the command can be rerouted.
-            let lost = ProposalError::NotAppended(ForwardReason::NotLeader);
-            drop(refused.waiting.reply.send(Err(lost)));
+            drop(refused.waiting.reply.send(Err(ProposalError::NotLeader)));
         }
         Ok(Submitted { ticket, reply })
     }
@@ -333,7 +327,8 @@ impl ProposeLoop {
         let left_bytes = limits::ENTRY_BYTES_MAX.saturating_sub(HEADER_BYTES + commands_bytes);
         let term = leader.as_ref().map(types::term).unwrap_or_default();
         entry.eviction = self.evicting.next(term, left_bytes);
-        self.last_deadlines = entry.commands.iter().map(deadlines_max).sum();
+        self.last_deadlines =
+            entry.commands.iter().filter_map(Command::request).map(deadlines_max).sum();
         let bytes = waiting.iter().map(|it| it.bytes).sum();
         if let Some(first) = waiting.first() {
             self.counts.queued(first.since.elapsed());
@@ -343,7 +338,7 @@ impl ProposeLoop {
         let (count, pacer) = (entry.commands.len(), self.pacer.clone());
         self.counts.proposed(count);
         // Client commands only: without the slot map there would be no cluster to test.
-        let of_client = |it: &Command| !matches!(it, Command::Own { .. } | Command::Meta(_));
+        let of_client = |it: &Command| it.request().is_some();
         if Mutant::AckBeforeQuorum.is_on() && entry.commands.iter().any(of_client) {
             replies = self.answer_early(&entry, replies).await;
         }
@@ -368,7 +363,7 @@ impl ProposeLoop {
         };
         if let Err(fatal) = handed_over {
             // The responder went with the entry, so every client learns that the reply is lost.
-            tracing::error!(error = ?of_fatal(&fatal), "the replica stopped");
+            tracing::error!(error = %fatal, "the replica stopped");
         }
         // Never sent on, only closed: by the responder, or by its drop if the replica stopped.
         drop(finished.await);
@@ -405,9 +400,8 @@ impl ProposeLoop {
     fn refuse(&self, batch: impl IntoIterator<Item = Waiting>) -> Vec<Proposal> {
         for proposal in batch {
             self.held.release(proposal.bytes);
-            let lost = ProposalError::NotAppended(ForwardReason::NotLeader);
             // The client may have gone.
-            drop(proposal.reply.send(Err(lost)));
+            drop(proposal.reply.send(Err(ProposalError::NotLeader)));
         }
         Vec::new()
     }
@@ -425,14 +419,12 @@ impl Drop for ProposeLoop {
     }
 }
 
-/// Returns how many keys or fields a command may give a deadline.
-fn deadlines_max(command: &Command) -> u32 {
-    let count = match command {
-        Command::Run(batch) => batch.calls.iter().map(|call| call.words.len()).sum(),
-        Command::Transact(transaction) => transaction.items(),
-        Command::Put { .. } | Command::Increment { .. } => 1,
-        Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) => 0,
-    };
+/// Returns how many keys or fields a request may give a deadline.
+fn deadlines_max(request: &WriteRequest) -> u32 {
+    if let (RequestMode::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
+        return 0;
+    }
+    let count = request.items() + request.calls().map(|call| call.words.len()).sum::<usize>();
     u32::try_from(count).expect("an entry is bounded")
 }
 
@@ -461,41 +453,42 @@ fn answer(
         Err(error) => {
             let lost = of_write(&error);
             for client in clients {
-                drop(client.send(Err(lost.clone())));
+                drop(client.send(Err(lost)));
             }
         }
     }
 }
 
-/// The failure of an entry handed to openraft.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Why a command has no reply. After the last three it may still take effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalError {
-    /// It was never appended: reroute it, or report it as not applied.
-    NotAppended(ForwardReason),
-    /// It was appended, and its outcome is unknown.
-    Unknown,
-    /// The replica stopped; what it held may have been appended.
-    Halted(String),
+    /// It was never appended, because this replica does not lead or is about to stop leading. It may be rerouted.
+    NotLeader,
+    /// It was not queued: too many commands are in flight.
+    TooManyCommands,
+    /// It was not queued: too many bytes are.
+    TooManyBytes,
+    /// The deadline passed while it was queued.
+    Withdrawn,
+    /// The deadline passed while its entry was in flight.
+    Unconfirmed,
+    /// Its entry was discarded here, but may have survived elsewhere.
+    LeaderChanged,
+    /// The replica stopped while processing it.
+    Halted,
 }
 
 /// Classifies the error of a client write.
 pub fn of_write(error: &ClientWriteError<Types>) -> ProposalError {
     match error {
-        ClientWriteError::ForwardToLeader(forward) => ProposalError::NotAppended(forward.reason),
-        ClientWriteError::LogEntryDiscarded(_) => ProposalError::Unknown,
-        ClientWriteError::PreconditionFailed(_) => {
-            ProposalError::NotAppended(ForwardReason::NotLeader)
-        }
+        ClientWriteError::ForwardToLeader(forward) => match forward.reason {
+            ForwardReason::NotLeader
+            | ForwardReason::LeadershipTransfer
+            | ForwardReason::LeaseExpired => ProposalError::NotLeader,
+        },
+        ClientWriteError::LogEntryDiscarded(_) => ProposalError::LeaderChanged,
+        ClientWriteError::PreconditionFailed(_) => ProposalError::NotLeader,
         ClientWriteError::ChangeMembershipError(error) => of_membership(error),
-    }
-}
-
-/// Classifies a fatal replica error, which leaves the in-flight entry's outcome unknown.
-pub fn of_fatal(fatal: &Fatal<Types>) -> ProposalError {
-    match fatal {
-        Fatal::StorageError(error) => ProposalError::Halted(error.to_string()),
-        Fatal::Panicked => ProposalError::Halted("the replica panicked".into()),
-        Fatal::Stopped => ProposalError::Halted("the replica was stopped".into()),
     }
 }
 
@@ -511,8 +504,6 @@ where
         | ChangeMembershipError::LearnerNotFound(_)
         | ChangeMembershipError::UnsupportedMembershipTransition(_)
         | ChangeMembershipError::UncommittedLeaderLog(_)
-        | ChangeMembershipError::NodeMetadataChanged(_) => {
-            ProposalError::NotAppended(ForwardReason::NotLeader)
-        }
+        | ChangeMembershipError::NodeMetadataChanged(_) => ProposalError::NotLeader,
     }
 }

@@ -16,7 +16,8 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_state::commands::script::{Script, Stage};
 use steadfast_state::commands::{Failure, FailureKind};
-use steadfast_state::entry::call::{Batch, ScriptTime};
+use steadfast_state::entry::call::ScriptTime;
+use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::{Command, Entry};
 use steadfast_state::machine::effects::{Effects, ScriptReply};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -84,14 +85,16 @@ impl ProposeLoop {
 }
 
 impl Shard {
-    /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the command to
-    /// propose in its place. `None`: other trials took until the deadline.
-    pub async fn try_scripts(&self, mut batch: Box<Batch>, deadline: Instant) -> Option<Command> {
+    /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the time to
+    /// propose it with. `None`: other trials took until the deadline.
+    pub async fn try_scripts(&self, batch: &WriteRequest, deadline: Instant) -> Option<ScriptTime> {
         let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
         let turn = turn.await.ok()?;
         let mut state = self.content().state.clone();
         // As a transaction it would have one reply, which does not say which script failed.
-        let commands = vec![Command::Run(Batch { is_transaction: false, ..*batch.clone() }.into())];
+        let mut batch = batch.clone();
+        batch.batch_options_mut()?.is_transaction = false;
+        let commands = vec![Command::Write(batch)];
         let entry = Entry { stamp: state.now(), expired_max: 0, eviction: None, commands };
         let trial = self.inner.replica.thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
@@ -113,7 +116,6 @@ impl Shard {
             matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy)
                 .then(|| (at, why.clone()))
         });
-        batch.script_time = ScriptTime::Tried(failed.collect());
-        Some(Command::Run(batch))
+        Some(ScriptTime::Tried(failed.collect()))
     }
 }

@@ -1,34 +1,42 @@
-//! The layouts of the parts of forwarded requests and verdicts: results, refusals and scans.
+//! The layouts of the parts of forwarded requests and verdicts: headers, refusals and scans.
 //!
 //! ```text
 //!   listed   key bytes16 | content | revision u64 | option expires in ms u64
 //!   content  0 not wanted | 1 value | 2 type u8 | 0, or 1 items u32 | item ... (see [`Collection::put_item`])
 //! ```
 
-use steadfast_codec::types::TtlMs;
+use steadfast_codec::types::{NodeId, TtlMs};
 use steadfast_codec::{
-    Bytes16, Decode, DecodeError, Encode, Format, LIST32, Optional, Sink, Source, Via, layout,
-    limits,
+    Bytes16, Decode, DecodeError, Encode, Format, LIST32, MILLIS64, Optional, Sink, Source, Via,
+    layout, limits,
 };
-use steadfast_state::entry::call::OUTPUTS;
 use steadfast_state::keyspace::collection::{Collection, Content, Form, Kind};
 
-use crate::node::api::{Bound, Refusal, UnknownOutcome, WriteResult};
+use crate::node::api::{
+    Bound, Consistency, Found, Guarantee, Refusal, ResponseHeader, UnknownOutcome,
+};
 use crate::replica::read::scan::{Listed, Scan, ScanPage};
 
 /// The time that a key has left. Unlike a time to live in a command, it is not checked.
-pub(super) const EXPIRES_IN: Optional<Via<TtlMs, u64>> =
-    Optional(Via(|ttl| ttl.0, |ms| Ok(TtlMs(ms))));
+const EXPIRES_IN: Optional<Via<TtlMs, u64>> = Optional(Via(|ttl| ttl.0, |ms| Ok(TtlMs(ms))));
 
-layout!(enum WriteResult, "result" {
-    1 => Stored { created, revision, expires_in: EXPIRES_IN },
-    2 => Deleted { existed, revision },
-    3 => ConditionFailed { current },
-    4 => Counted { value, created, revision, expires_in: EXPIRES_IN },
-    5 => Uncounted(reason),
-    6 => Transacted(transacted),
-    7 => Aborted(aborted),
-    8 => Outputs(outputs: OUTPUTS),
+/// The leader's id travels as a `u64`.
+pub(super) const LEADER: Optional<Via<NodeId, u64>> = Optional(Via(
+    |node| node.0.into(),
+    |id| id.try_into().map(NodeId).map_err(|_wide| DecodeError::OutOfBounds { what: "node id" }),
+));
+
+layout!(struct ResponseHeader { shard, node, leader: LEADER, term, applied, log_time, map_epoch });
+layout!(struct Found { held, revision, expires_in: EXPIRES_IN });
+layout!(enum Consistency, "consistency" {
+    0 => Linearizable,
+    1 => Lease,
+    2 => Stale { max_staleness: Optional(MILLIS64), min_applied },
+});
+layout!(enum Guarantee, "guarantee" {
+    0 => Linearizable,
+    1 => Lease,
+    2 => Stale { staleness: MILLIS64 },
 });
 
 // Rights are checked before a request is forwarded, so `Forbidden` never travels.
@@ -78,7 +86,7 @@ layout!(struct Scan { from: Bytes16, prefix: Bytes16, keys_max, bytes_max, value
 layout!(struct ScanPage { upto: Optional(Bytes16), applied, log_time, epoch, keys: LIST32 });
 
 /// Reads a scan and checks its bounds.
-pub(super) fn get_scan(input: &mut impl Source) -> Result<Scan, DecodeError> {
+pub(in crate::routing) fn get_scan(input: &mut impl Source) -> Result<Scan, DecodeError> {
     let scan: Scan = input.read()?;
     let fits = |max: u32, bound: usize| usize::try_from(max).is_ok_and(|max| max <= bound);
     if !fits(scan.keys_max, limits::PAGE_KEYS_MAX)

@@ -11,7 +11,10 @@ const ONE_WAY: Duration = Duration::from_millis(20);
 
 impl Machine {
     /// Reads the key at this replica, whoever leads.
-    async fn read_here(&self, patience: Duration) -> Result<ReadAnswer, RequestError> {
+    async fn read_here(
+        &self,
+        patience: Duration,
+    ) -> Result<ShardResponse<Option<Found>>, RequestError> {
         let node = self.node().via(Route::Local);
         node.get(key(), Consistency::Linearizable, Instant::now() + patience).await
     }
@@ -26,14 +29,14 @@ impl Machine {
 
     async fn put_for(&self, ttl_ms: u64) {
         let value = Value::try_from(Bytes::from_static(b"brief")).expect("short");
-        let (ttl, condition) = (Some(TtlMs(ttl_ms)), Condition::Always);
-        let put = Command::Put { key: key(), value, ttl, condition };
+        let put =
+            WriteRequest::from(KeyCommand::Put { key: key(), value, ttl: Some(TtlMs(ttl_ms)) });
         self.node().write(put, Instant::now() + PATIENCE).await.expect("it serves");
     }
 }
 
-fn text(answer: &ReadAnswer) -> String {
-    let bytes = answer.found.as_ref().map(|it| it.value().expect("a value").as_bytes().to_vec());
+fn text(answer: &ShardResponse<Option<Found>>) -> String {
+    let bytes = answer.body.as_ref().map(|it| it.value().expect("a value").as_bytes().to_vec());
     String::from_utf8(bytes.unwrap_or_default()).expect("what was put")
 }
 
@@ -47,8 +50,8 @@ fn replica_reads_are_linearizable_and_name_node_and_leader() {
                 let read = node.get(key(), asked, Instant::now() + PATIENCE).await;
                 let read = read.expect("the leader is in touch");
                 assert_eq!(text(&read), number.to_string(), "a write that was acknowledged");
-                assert_eq!(read.facts.node, at.node().inner.ctx.me());
-                assert_eq!(read.facts.leader, Some(a.node().inner.ctx.me()));
+                assert_eq!(read.header.node, at.node().inner.ctx.me());
+                assert_eq!(read.header.leader, Some(a.node().inner.ctx.me()));
                 let leased = asked == Consistency::Lease && at.shard().leads();
                 let promised = if leased { Guarantee::Lease } else { Guarantee::Linearizable };
                 assert_eq!(read.guarantee, promised, "a lease is the leader's alone");
@@ -99,7 +102,7 @@ fn what_a_replica_has_shown_no_later_read_misses() {
         let reads = async {
             let shown = b.read_here(PATIENCE).await.expect("the leader is in touch");
             assert_eq!(text(&shown), "new", "it is ahead of its leader");
-            assert_eq!(a.shard().content().state.applied(), Revision(shown.facts.applied.0 - 1));
+            assert_eq!(a.shard().content().state.applied(), Revision(shown.header.applied.0 - 1));
             let (at_leader, at_other) = tokio::join!(a.read_here(PATIENCE), c.read_here(PATIENCE));
             for later in [at_leader, at_other] {
                 let later = later.expect("the leader is in touch");
@@ -146,7 +149,7 @@ fn replica_read_asks_the_next_leader_or_is_refused() {
         };
         let (read, ()) = tokio::join!(read, meanwhile);
         let read = read.expect("another leads, and is asked");
-        assert_ne!(read.facts.leader, Some(old.node().inner.ctx.me()));
+        assert_ne!(read.header.leader, Some(old.node().inner.ctx.me()));
         let last = asked.read_here(PATIENCE).await.expect("another leads");
         assert_eq!(text(&last), "newer");
     });
@@ -156,7 +159,7 @@ fn replica_read_asks_the_next_leader_or_is_refused() {
 fn lagging_replica_waits_and_reports_if_it_stays_behind() {
     with_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         b.hold_apply(Duration::from_secs(2)).await;
-        let wanted = a.put("new", PATIENCE).await.expect("two of three apply it").facts.applied;
+        let wanted = a.put("new", PATIENCE).await.expect("two of three apply it").header.applied;
         let refused = b.read_here(Duration::from_secs(1)).await.expect_err("it lags");
         let (shard, node, applied) = (SHARD, b.node().inner.ctx.me(), Revision(wanted.0 - 1));
         let behind = Refusal::Behind { shard, node, applied, wanted };
@@ -172,14 +175,14 @@ fn a_key_is_over_at_a_replica_when_it_is_by_the_leaders_clock() {
             a.put_for(300).await;
             sleep(Duration::from_millis(200)).await;
             let living = b.read_here(PATIENCE).await.expect("the leader is in touch");
-            let found = living.found.expect("it has a third of its life left");
+            let found = living.body.expect("it has a third of its life left");
             let left = found.expires_in.expect("it has a time to live").0;
             assert!((80..=115).contains(&left), "{left} ms are left");
             // No entry has moved the state on when it is asked for again.
             sleep(Duration::from_millis(120)).await;
             let began = Instant::now();
             let over = b.read_here(PATIENCE).await.expect("the leader is in touch");
-            assert_eq!(over.found, None);
+            assert_eq!(over.body, None);
             assert!(began.elapsed() < Duration::from_millis(50), "{:?}", began.elapsed());
         }
     });
@@ -197,7 +200,7 @@ fn a_replica_hides_no_key_that_lives() {
         b.hold_apply(Duration::from_secs(3)).await;
         a.put_for(60_000).await;
         let read = b.read_here(PATIENCE).await.expect("it catches up");
-        let left = read.found.expect("it lives").expires_in.expect("it has a time to live").0;
+        let left = read.body.expect("it lives").expires_in.expect("it has a time to live").0;
         assert!((56_000..=57_100).contains(&left), "{left} ms: the wait counts");
     });
 }

@@ -86,9 +86,9 @@ impl Machine {
         &self,
         value: &str,
         patience: Duration,
-    ) -> Result<WriteAnswer, RequestError> {
+    ) -> Result<ShardResponse<WriteResult>, RequestError> {
         let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
-        let put = Command::Put { key: key(), value, ttl: None, condition: Condition::Always };
+        let put = WriteRequest::from(KeyCommand::Put { key: key(), value, ttl: None });
         self.node().write(put, Instant::now() + patience).await
     }
 
@@ -100,7 +100,7 @@ impl Machine {
     ) -> Result<(String, Guarantee), RequestError> {
         let answer = self.node().get(key(), consistency, Instant::now() + patience).await?;
         let value = |found: &Found| found.value().map(|value| value.as_bytes().to_vec());
-        let text = answer.found.as_ref().and_then(value).map(String::from_utf8);
+        let text = answer.body.as_ref().and_then(value).map(String::from_utf8);
         let text = text.transpose().expect("what was put");
         Ok((text.unwrap_or_default(), answer.guarantee))
     }
@@ -443,7 +443,7 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
             let (mut calls, deadline) =
                 (vec![call.expect("it is right")], Instant::now() + PATIENCE);
             let answer = a.node().run(&mut calls, Consistency::Linearizable, deadline).await?;
-            Ok(answer.outputs.expect("nothing was watched").remove(0))
+            Ok(answer.body[0].clone())
         };
         let draw = async |count: usize| run("SRANDMEMBER", format!("-{count}")).await;
         let drawn = |count| Ok(Output::List(vec![Output::Bytes("m".into()); count]));
@@ -462,7 +462,7 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
             let (mut calls, deadline) =
                 (vec![call.expect("it is right")], Instant::now() + PATIENCE);
             let answer = a.node().run(&mut calls, Consistency::Linearizable, deadline).await?;
-            Ok(answer.outputs.expect("nothing was watched").remove(0))
+            Ok(answer.body[0].clone())
         };
         assert_eq!(large(b"SADD", std::slice::from_ref(&member)).await, Ok(Output::Integer(1)));
         assert_eq!(large(b"SMEMBERS", &[]).await, Ok(Output::Set(vec![Output::Bytes(member)])));
@@ -486,7 +486,7 @@ fn long_reads_take_turns_and_short_ones_do_not_wait() {
                 .node()
                 .run(&mut calls, Consistency::Linearizable, Instant::now() + PATIENCE)
                 .await;
-            assert_eq!(answer.expect("none waits").outputs.map(|it| it.len()), Some(answered));
+            assert_eq!(answer.expect("none waits").body.len(), answered);
         }
     });
 }

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use steadfast_codec::limits;
 
 use crate::commands::{Failure, limit};
-use crate::entry::call::{Batch, Output};
+use crate::entry::call::Output;
+use crate::entry::request::{BatchOptions, RequestMode};
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +47,20 @@ impl CallContext {
         ReplyBudget { left: self.answer_bytes_max, left_to_build: self.built_bytes_max }
     }
 
-    /// Returns the inputs stored in an entry.
-    pub fn by(batch: &Batch) -> Self {
+    /// Returns the inputs of a request's first command.
+    pub(crate) fn of(mode: &RequestMode) -> Self {
+        match mode {
+            RequestMode::Single => Self::outside(0),
+            RequestMode::Transaction { found_bytes_max, .. } => {
+                let answer_bytes_max = usize::try_from(*found_bytes_max).unwrap_or(usize::MAX);
+                Self { answer_bytes_max, ..Self::outside(0) }
+            }
+            RequestMode::Batch(options) => Self::by(options),
+        }
+    }
+
+    /// Returns those of a batch's first call.
+    pub(crate) fn by(batch: &BatchOptions) -> Self {
         let answer_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
         let visits_max = usize::try_from(batch.visits_max).unwrap_or(usize::MAX);
         Self { answer_bytes_max, visits_max, built_bytes_max: usize::MAX, seed: batch.seed }

@@ -22,10 +22,9 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, LogTime, Release, Revision, Slot};
+use steadfast_codec::types::{LogTime, Release};
 
-use crate::entry::call::{Batch, Call, Output};
-use crate::entry::{Command, Condition};
+use crate::entry::call::{Call, Output};
 pub use crate::failure::{Failure, FailureKind};
 
 pub mod args;
@@ -38,19 +37,18 @@ pub mod limit;
 pub mod list;
 pub mod number;
 pub mod pattern;
+pub(crate) mod request;
 pub mod scan;
 pub mod script;
 pub mod set;
 pub mod stream;
 pub mod string;
-pub mod transaction;
 pub mod wait;
 pub mod zset;
 
 #[cfg(test)]
 mod tests;
 
-use crate::keyspace::stored::Stored;
 use crate::keyspace::{Changes, Edit, Keyspace, View};
 use args::{Args, Arity};
 use context::CallContext;
@@ -518,37 +516,8 @@ fn read(call: &Call, view: &View<'_>) -> Output {
     run().unwrap_or_else(Output::from)
 }
 
-/// Runs several calls atomically, unless a watched key has changed. A transaction that was undone has one reply: see
-/// [`limit::aborted`].
-pub fn run(batch: &Batch, keyspace: &mut Keyspace, changes: &mut Changes) -> Option<Vec<Output>> {
-    if !batch.watched_keys_unchanged(keyspace) {
-        return None;
-    }
-    let mut start = batch.is_transaction.then(|| keyspace.savepoint(changes));
-    let mut context = CallContext::by(batch);
-    let mut outputs = Vec::with_capacity(batch.calls.len());
-    for (position, call) in batch.calls.iter().enumerate() {
-        // A call that fails has changed nothing, so the last is never undone.
-        if let Some(start) = start.as_mut().filter(|_| position + 1 < batch.calls.len())
-            && call.writes()
-        {
-            call.keys().for_each(|key| start.undo.save(keyspace, key));
-        }
-        let output = one(call, keyspace, changes, context);
-        if let Some(why) = limit::aborting(&output)
-            && let Some(start) = start.take()
-        {
-            keyspace.restore(start, changes);
-            return Some(vec![why.into()]);
-        }
-        context = context.next(context.answer_bytes_max.saturating_sub(output.bytes()));
-        outputs.push(output);
-    }
-    Some(outputs)
-}
-
-/// Runs one of several calls.
-fn one(
+/// Runs a call of an entry.
+fn run_call(
     call: &Call,
     keyspace: &mut Keyspace,
     changes: &mut Changes,
@@ -559,7 +528,7 @@ fn one(
         return fit(output, context.answer_bytes_max).unwrap_or_else(Output::from);
     }
     let checkpoint = keyspace.checkpoint(|| limited_keys(call), changes);
-    let output = write_if_answer_fits(call, keyspace.edit(changes, context), context);
+    let output = write_if_answer_fits(call, keyspace, changes, context);
     match keyspace.enforce_limits(checkpoint, changes) {
         Ok(()) => output,
         Err(violation) => Failure::from(&violation).into(),
@@ -575,13 +544,23 @@ fn limited_keys(call: &Call) -> Vec<&[u8]> {
     }
 }
 
-fn write_if_answer_fits(call: &Call, mut edit: Edit<'_>, context: CallContext) -> Output {
+fn write_if_answer_fits(
+    call: &Call,
+    keyspace: &mut Keyspace,
+    changes: &mut Changes,
+    context: CallContext,
+) -> Output {
     if limits::VALUE_BYTES_MAX < context.answer_bytes_max {
-        // A write's reply is at most one value or its budget, so no view is needed for rollback.
-        return write(call, &mut edit);
+        // A write's reply is at most one value or its budget, so it is never undone.
+        return write(call, &mut keyspace.edit(changes, context));
     }
-    let written = edit.all_or_nothing(|edit| fit(write(call, edit), context.answer_bytes_max));
-    written.unwrap_or_else(Output::from)
+    let mut start = keyspace.savepoint(changes);
+    call.keys().for_each(|key| start.undo.save(keyspace, key));
+    let output = write(call, &mut keyspace.edit(changes, context));
+    fit(output, context.answer_bytes_max).unwrap_or_else(|failure| {
+        keyspace.restore(start, changes);
+        failure.into()
+    })
 }
 
 /// Returns a reply if it fits the budget. An error always fits.
@@ -605,38 +584,6 @@ fn write(call: &Call, edit: &mut Edit<'_>) -> Output {
         parse(&mut Args::new(operation, &call.words))?(edit.by(operation.name))
     };
     run().unwrap_or_else(Output::from)
-}
-
-impl Command {
-    /// Returns the slot of its keys, if it is about keys: all of them are in one.
-    pub fn slot(&self) -> Option<Slot> {
-        match self {
-            Self::Put { key, .. } | Self::Delete { key, .. } => Some(Slot::of(key)),
-            Self::Increment { increment, .. } => Some(Slot::of(&increment.key)),
-            Self::Transact(transaction) => transaction.keys().next().map(Slot::of),
-            Self::Run(batch) => {
-                let slot = batch.keys().next().map(Slot::of_bytes);
-                slot.or_else(|| batch.calls.iter().find_map(Call::slot))
-            }
-            Self::Own { .. } | Self::Meta(_) => None,
-        }
-    }
-}
-
-impl Batch {
-    /// Returns all keys that it names.
-    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let watched = self.watched.iter().map(|(key, _)| key.as_bytes());
-        watched.chain(self.calls.iter().flat_map(Call::keys))
-    }
-
-    /// Whether all watched keys are unchanged.
-    pub fn watched_keys_unchanged(&self, keyspace: &Keyspace) -> bool {
-        let revision = |key| keyspace.get(key).map_or(Revision(0), Stored::revision);
-        let mut since = self.watched.iter().zip(&self.watched_since);
-        self.watched.iter().all(|(key, seen)| revision(key) == *seen)
-            && !since.any(|((key, _), since)| keyspace.has_changed_since(key, *since))
-    }
 }
 
 impl Call {
@@ -663,23 +610,5 @@ impl Call {
     pub fn copies(&self) -> bool {
         let operation = Operation::numbered(self.operation);
         operation.is_some_and(|it| matches!(it.run, Run::Copy(_)))
-    }
-}
-
-impl Edit<'_> {
-    /// Checks a command's condition on `key`. The error holds the key's revision.
-    pub fn check(&self, key: &Key, condition: Condition) -> Result<(), Option<Revision>> {
-        if condition == Condition::Always {
-            // A lookup would tell nothing that storing does not.
-            return Ok(());
-        }
-        let current = self.get(key).map(Stored::revision);
-        let holds = match condition {
-            Condition::Always => true,
-            Condition::Absent => current.is_none(),
-            Condition::Present => current.is_some(),
-            Condition::RevisionIs(revision) => self.version(key) == Some(revision),
-        };
-        if holds { Ok(()) } else { Err(current) }
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //!
-//! 1. Replaying the recorded calls with [`super::run`] on the earlier data has the same outcome: each call gets the
+//! 1. Replaying the recorded calls on the earlier data has the same outcome: each call gets the
 //!    same inputs.
 //! 2. A script that fails changes nothing and records nothing.
 
@@ -20,9 +20,10 @@ use steadfast_codec::types::{LogTime, Slot};
 
 use super::args::{Args, NOT_AN_INTEGER, integer};
 use super::context::CallContext;
-use super::{Failure, FailureKind, Keys, Operation, Run, one, read};
+use super::{Failure, FailureKind, Keys, Operation, Run, read, run_call};
 use crate::entry::access::Rights;
-use crate::entry::call::{Batch, Call, Output, Published, ScriptTime};
+use crate::entry::call::{Call, Output, Published, ScriptTime};
+use crate::entry::request::BatchOptions;
 use crate::keyspace::undo::Undo;
 use crate::keyspace::{Changes, Keyspace, View};
 use crate::permissions::{Category, Denied, Permission};
@@ -171,7 +172,7 @@ pub struct Stage {
 
 impl Stage {
     /// Begins with this data, for the calls of `batch`.
-    pub fn new(keyspace: Keyspace, batch: &Batch) -> Self {
+    pub fn new(keyspace: Keyspace, batch: &BatchOptions) -> Self {
         let context = CallContext::by(batch);
         let aside = context.next(context.answer_bytes_max);
         // The replies to a script's writes are never sent to a client.
@@ -367,7 +368,7 @@ impl Stage {
         let largest =
             |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_bytes(key)).max().unwrap_or(0);
         let (before, largest_before) = (self.keyspace.applied(), largest(&self.keyspace));
-        let output = one(call, &mut self.keyspace, &mut Changes::default(), context);
+        let output = run_call(call, &mut self.keyspace, &mut Changes::default(), context);
         if self.keyspace.applied() != before {
             let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
             self.grown_key_bytes = self.grown_key_bytes.max(largest.unwrap_or(0));

@@ -4,12 +4,6 @@
 //!
 //! ```text
 //!   call     operation u16 | words u16 | (length u32 | bytes) ...
-//!   batch    watched u16 | (key | revision u64) ... | output bytes max u32 | looks max u32 | seed u64
-//!            calls u16 | call ...
-//!            since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | watched u16 | since u64 ...
-//!            if bit 15 is set, never in the log: | rights
-//!   outputs  0 nothing was done | 1 | count u32 | output ...
-//!
 //!   output   0 nil | 1 done | 2 integer i64 | 3 bytes: length u32 | bytes | 4 list: count u32 | output ...
 //!            5 failed: length u32 | text | 6 status: length u32 | text
 //!            7 map: count u32 | (output | output) ...   8 pairs: the same   9 set: as a list
@@ -22,12 +16,10 @@ use std::borrow::Cow;
 
 use crate::failure::{Failure, FailureKind};
 use bytes::Bytes;
-use steadfast_codec::types::{Key, Release, Revision};
+use steadfast_codec::types::Key;
 use steadfast_codec::{
-    Decode, DecodeError, Encode, Format, LIST32, List, Optional, Sink, Source, layout, limits,
+    Decode, DecodeError, Encode, Format, LIST32, List, Sink, Source, layout, limits,
 };
-
-use super::access::Rights;
 
 /// A call of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,34 +28,6 @@ pub struct Call {
     pub operation: u16,
     /// The arguments after its name.
     pub words: Vec<Bytes>,
-}
-
-/// Several calls, executed in order without interleaving. All keys are in one shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Batch {
-    /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
-    /// the rules of that release at least. Before 0.3 it is not encoded, and neither are the next two.
-    pub release: Release,
-    /// Whether a [limit](crate::commands::limit) that one call exceeds undoes them all.
-    pub is_transaction: bool,
-    /// For each of `watched`, the shard's revision at its `WATCH`. If empty, only the keys' revisions are compared.
-    pub watched_since: Vec<Revision>,
-    /// The revision that keys must still have; 0: there must be no such key. Otherwise nothing runs, and the reply is
-    /// nil.
-    pub watched: Vec<(Key, Revision)>,
-    /// Most bytes of all replies together: a call that would exceed it is not executed. It is in the entry because
-    /// replicas must agree (D4).
-    pub output_bytes_max: u32,
-    /// Most collection items that each call scans.
-    pub visits_max: u32,
-    /// The seed for calls that choose at random.
-    pub seed: u64,
-    /// The calls. Each has its own reply: one that fails does not undo the others.
-    pub calls: Vec<Call>,
-    /// The permissions of scripts among them, for the leader that runs them. `None`: unrestricted.
-    pub script_rights: Option<Rights>,
-    /// How long they may run. The leader sets it for itself; it is never encoded.
-    pub script_time: ScriptTime,
 }
 
 /// How long the scripts of a batch may run.
@@ -76,6 +40,14 @@ pub enum ScriptTime {
     Brief,
     /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
     Tried(Vec<(usize, Failure)>),
+}
+
+impl ScriptTime {
+    /// Returns the error that the call at this position got in a trial.
+    pub(crate) fn failure(&self, position: usize) -> Option<&Failure> {
+        let Self::Tried(failed) = self else { return None };
+        failed.iter().find(|(failed, _)| *failed == position).map(|(_, why)| why)
+    }
 }
 
 /// The reply of an operation.
@@ -144,11 +116,6 @@ const ERROR: u8 = 11;
 const PUBLISHING: u8 = 12;
 const NAMED: u8 = 13;
 
-/// Set in the number of watched keys of a batch that ends with rights.
-const HAS_RIGHTS: usize = 1 << 15;
-/// Set there if it names its release.
-const HAS_RELEASE: usize = 1 << 14;
-
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
 
@@ -161,45 +128,10 @@ impl Call {
 
 /// The calls of a batch or of a forwarded query.
 pub const CALLS: List = List::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
-/// The replies to calls, or none if a watched key had changed.
-pub const OUTPUTS: Optional<List> = Optional(LIST32);
 
 // `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
 layout!(struct Call { operation, words });
 layout!(struct Published { is_sharded, channel, payload });
-
-impl Encode for Batch {
-    fn put(&self, out: &mut impl Sink) {
-        let has_rights = if self.script_rights.is_some() { HAS_RIGHTS } else { 0 };
-        let has_release = if Release::V0_3 <= self.release { HAS_RELEASE } else { 0 };
-        out.len16(self.watched.len() | has_rights | has_release);
-        self.watched.iter().for_each(|watched| watched.put(out));
-        (self.output_bytes_max, self.visits_max, self.seed, &self.calls).put(out);
-        if has_release != 0 {
-            (self.release, self.is_transaction, &self.watched_since).put(out);
-        }
-        self.script_rights.iter().for_each(|rights| rights.put(out));
-    }
-}
-
-impl Decode for Batch {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-        let count = usize::from(input.read::<u16>()?);
-        let watched = input.items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
-        let (output_bytes_max, visits_max, seed) = input.read()?;
-        let calls = CALLS.get(input)?;
-        let mut batch =
-            Self { watched, output_bytes_max, visits_max, seed, calls, ..Self::default() };
-        if count & HAS_RELEASE != 0 {
-            (batch.release, batch.is_transaction, batch.watched_since) = input.read()?;
-            if batch.release < Release::V0_3 {
-                return Err(DecodeError::OutOfBounds { what: "release of a batch" });
-            }
-        }
-        batch.script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
-        Ok(batch)
-    }
-}
 
 impl From<&Key> for Output {
     fn from(key: &Key) -> Self {

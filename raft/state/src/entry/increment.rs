@@ -35,7 +35,7 @@ pub enum TtlPolicy {
 
 /// The result of a successful increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counted {
+pub struct IncrementResult {
     /// The sum.
     pub value: i64,
     /// Whether there was no such key before.
@@ -46,7 +46,7 @@ pub struct Counted {
 
 /// Why an increment failed. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Uncounted {
+pub enum IncrementError {
     /// The value is not a 64-bit integer in canonical decimal form.
     #[error("what is stored there is no integer")]
     NotANumber,

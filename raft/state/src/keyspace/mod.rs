@@ -209,6 +209,11 @@ impl Keyspace {
         self.stored.get(key.as_bytes()).filter(|stored| stored.exists_at(self.now))
     }
 
+    /// Returns the revision that conditions compare with: that of the key, or of a lease on it.
+    pub(crate) fn version(&self, key: &Key) -> Option<Revision> {
+        self.get(key).or_else(|| self.lease(key)).map(Stored::revision)
+    }
+
     /// Returns the lease on `key`, if there is one. The key does not exist then.
     fn lease(&self, key: &Key) -> Option<&Stored> {
         let stored = self.stored.get(key.as_bytes())?;
@@ -454,6 +459,11 @@ pub struct Edit<'a> {
 }
 
 impl Edit<'_> {
+    /// Makes it part of a mutation that began when the shard had the revision `before`.
+    pub(crate) fn continuing(self, before: Revision) -> Self {
+        Self { changed: before < self.keyspace.applied, ..self }
+    }
+
     /// Names the operation in the events of the changes that follow.
     pub fn by(&mut self, operation: &'static str) -> &mut Self {
         self.operation = operation;
@@ -483,11 +493,6 @@ impl Edit<'_> {
     /// Returns what is stored under `key`, if the key exists.
     pub fn get(&self, key: &Key) -> Option<&Stored> {
         self.keyspace.get(key)
-    }
-
-    /// Returns the revision that conditions compare with: that of the key, or of a lease on it.
-    pub fn version(&self, key: &Key) -> Option<Revision> {
-        self.get(key).or_else(|| self.keyspace.lease(key)).map(Stored::revision)
     }
 
     /// Returns the deadline of the lease on `key`, if there is one.
@@ -520,11 +525,6 @@ impl Edit<'_> {
     /// Returns the string stored under `key`.
     pub fn string(&self, key: &Key) -> Result<Option<&Plain>, Failure> {
         self.find(key)
-    }
-
-    /// Whether it has changed anything.
-    pub fn has_changed(&self) -> bool {
-        self.changed
     }
 
     /// Returns the deterministic random generator.
@@ -623,25 +623,6 @@ impl Edit<'_> {
             self.record(key, Effect::Deleted);
         }
         existed
-    }
-
-    /// Applies all steps of `edit`, or none if one of them fails.
-    pub fn all_or_nothing<T, E>(
-        &mut self,
-        edit: impl FnOnce(&mut Self) -> Result<T, E>,
-    ) -> Result<T, E> {
-        // A clone is cheap; the steps then copy the nodes that they change.
-        let before = self.keyspace.clone();
-        let (changes, changed) = (self.changes.keys.len(), self.changed);
-        let events = self.changes.events.len();
-        let result = edit(self);
-        if result.is_err() {
-            *self.keyspace = before;
-            self.changes.keys.truncate(changes);
-            self.changes.events.truncate(events);
-            self.changed = changed;
-        }
-        result
     }
 
     fn store(&mut self, key: &Key, stored: Stored) -> bool {

@@ -1,4 +1,4 @@
-//! Undoing writes, for failed scripts and transactions, and for writes that exceed a quota.
+//! Undoing writes, for failed scripts and transactions, and for writes that exceed a quota or their reply budget.
 //!
 //! Operations write only the keys that they declare, so putting those back is enough. That costs less than keeping a
 //! clone of the keyspace, beside which each write copies its path through the trees.

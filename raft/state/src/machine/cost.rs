@@ -1,10 +1,20 @@
-//! How long an entry may take to apply, in the steps of [`crate::commands::cost`].
+//! What a command may cost before it is applied: time, in the steps of [`crate::commands::cost`], and memory.
 
-use super::State;
+use steadfast_codec::{Encode, limits};
+
+use super::{Growth, State};
 use crate::commands::cost;
+use crate::commands::string::increment::SUM_BYTES_MAX;
+use crate::entry::call::Call;
+use crate::entry::request::{KeyCommand, RequestMode, WriteRequest};
 use crate::entry::{Command, Entry};
-use crate::keyspace::KEY_OVERHEAD_BYTES;
+use crate::keyspace::{Changes, KEY_OVERHEAD_BYTES};
 
+/// The maximum accounted size of a string key.
+const PLAIN_BYTES_MAX: u64 =
+    (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
+/// Steps for a command or condition that is not a call.
+const ITEM_STEPS: u64 = 2;
 /// Steps for choosing and evicting a key.
 const EVICTION_STEPS: u64 = 4;
 
@@ -23,16 +33,70 @@ impl State {
 
     /// Returns the steps of applying one command now.
     pub fn command_steps(&self, command: &Command) -> u64 {
-        match command {
-            Command::Run(batch) => {
-                batch.calls.iter().map(|call| cost::steps(call, &self.keyspace)).sum()
+        let Some(request) = command.request() else { return ITEM_STEPS };
+        let calls = request.calls().map(|call| cost::steps(call, &self.keyspace));
+        ITEM_STEPS * request.items() as u64 + calls.sum::<u64>()
+    }
+
+    /// Returns what a command would add if it were applied now.
+    pub fn growth(&self, command: &Command) -> Growth {
+        let adds_nothing = |request: &WriteRequest| match (&request.mode, &request.commands[..]) {
+            (RequestMode::Single, [KeyCommand::Delete(_)]) => true,
+            // An existing number may gain a digit; that is no reason to reject increments.
+            (RequestMode::Single, [KeyCommand::Increment(it)]) => {
+                self.keyspace.get(&it.key).is_some()
             }
-            Command::Transact(transaction) => 2 * transaction.items() as u64,
-            Command::Put { .. }
-            | Command::Delete { .. }
-            | Command::Increment { .. }
-            | Command::Own { .. }
-            | Command::Meta(_) => 2,
+            _ => false,
+        };
+        if command.request().is_none_or(adds_nothing) {
+            return Growth::default();
+        }
+        let (mut after, mut changes) = (self.clone(), Changes::default());
+        after.execute(command, &mut changes);
+        let largest = |state: &Self| {
+            let keys = changes.keys.iter().map(|key| state.keyspace.key_bytes(key.as_bytes()));
+            keys.max().unwrap_or(0)
+        };
+        let (before, now) = (largest(self), largest(&after));
+        Growth {
+            bytes: after.bytes().saturating_sub(self.bytes()),
+            key_bytes: if before < now { now } else { 0 },
         }
     }
+
+    /// Returns an upper bound on a command's growth in any state, if there is one. Cheaper.
+    pub fn growth_max(command: &Command) -> u64 {
+        let Some(request) = command.request() else { return 0 };
+        // Some calls write more than their arguments: a bit set far past the end.
+        let more = request.calls().count() as u64 * limits::VALUE_BYTES_MAX as u64;
+        argument_bytes(request).saturating_add(more)
+    }
+
+    /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than
+    /// [`State::growth`].
+    pub fn key_bytes_max(&self, command: &Command) -> u64 {
+        let Some(batch) = command.request().filter(|it| it.batch_options().is_some()) else {
+            return Self::growth_max(command);
+        };
+        let collections = batch.keys().map(|key| self.keyspace.collection_bytes(key));
+        let existing = match collections.max().unwrap_or(0) {
+            0 => 0,
+            // Data moved between keys is not in the arguments.
+            largest => {
+                let moves = batch.calls().filter(|call| 1 < call.keys().count()).count();
+                largest + moves as u64 * limits::VALUE_BYTES_MAX as u64
+            }
+        };
+        argument_bytes(batch).saturating_add(existing).max(PLAIN_BYTES_MAX)
+    }
+}
+
+/// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data.
+fn argument_bytes(request: &WriteRequest) -> u64 {
+    if request.calls().any(Call::copies) {
+        return u64::MAX;
+    }
+    let words = request.calls().map(|call| call.words.len() as u64).sum::<u64>();
+    let items = request.items() as u64 * (KEY_OVERHEAD_BYTES + SUM_BYTES_MAX);
+    request.encoded_len() as u64 + words * KEY_OVERHEAD_BYTES + items
 }

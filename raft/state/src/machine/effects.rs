@@ -18,9 +18,11 @@ use steadfast_codec::types::{Revision, Slot};
 use super::State;
 use crate::commands::script::{Interpreter, KeyScope, SLOW, Stage};
 use crate::commands::{Failure, FailureKind, fit, limit};
-use crate::entry::call::{Batch, Call, Output, ScriptTime};
+use crate::entry::call::{Call, Output};
 use crate::entry::eviction::EVICTION_BYTES;
-use crate::entry::{Command, CommandResult, Entry, Reply, codec};
+use crate::entry::reply::{CommandResult, KeyResult, Reply, WriteResult};
+use crate::entry::request::{BatchOptions, WriteRequest};
+use crate::entry::{Command, Entry, codec};
 use crate::keyspace::Changes;
 
 /// The result of running an entry's scripts.
@@ -43,8 +45,10 @@ pub struct ScriptReply {
 
 impl ScriptReply {
     /// Returns the replies of the calls, if they ran.
-    pub fn outputs(&self) -> &[Output] {
-        if let CommandResult::Outputs(Some(outputs)) = &self.result { outputs } else { &[] }
+    pub fn outputs(&self) -> impl Iterator<Item = &Output> {
+        let result =
+            if let CommandResult::Write(result) = &self.result { Some(result) } else { None };
+        result.into_iter().flat_map(WriteResult::outputs)
     }
 
     /// Merges the script's result into the state's reply.
@@ -61,7 +65,7 @@ impl ScriptReply {
 impl Command {
     /// Whether it contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
-        matches!(self, Self::Run(batch) if batch.calls.iter().any(|call| call.script().is_some()))
+        self.request().is_some_and(WriteRequest::has_scripts)
     }
 }
 
@@ -77,11 +81,12 @@ impl State {
         let mut commands = commands.into_iter();
         while let Some(command) = commands.next() {
             let (mut instead, mut answer) = (None, None);
-            if let Command::Run(batch) = &command
-                && command.has_scripts()
+            if let Command::Write(batch) = &command
+                && let Some(options) = batch.batch_options()
+                && batch.has_scripts()
             {
                 scripts -= 1;
-                let (calls, result) = self.run_ahead(batch, run);
+                let (calls, result) = self.run_ahead(batch, options, run);
                 instead = Some(calls);
                 answer = Some(ScriptReply { result, applied: self.applied() });
             } else if 0 < scripts {
@@ -108,38 +113,41 @@ impl State {
     }
 
     /// Runs a batch that contains scripts. Returns an equivalent command without scripts.
-    fn run_ahead(&mut self, batch: &Batch, run: &mut Interpreter<'_>) -> (Command, CommandResult) {
-        let instead = |calls| {
+    fn run_ahead(
+        &mut self,
+        batch: &WriteRequest,
+        options: &BatchOptions,
+        run: &mut Interpreter<'_>,
+    ) -> (Command, CommandResult) {
+        let instead = |calls: Vec<Call>| {
             let output_bytes_max =
                 u32::try_from(limits::SCRIPT_ANSWERS_BYTES_MAX).expect("some MiB");
-            let Batch { release, visits_max, seed, .. } = *batch;
-            Command::Run(Box::new(Batch {
-                release,
-                output_bytes_max,
-                visits_max,
-                seed,
-                calls,
-                ..Batch::default()
-            }))
+            let BatchOptions { release, visits_max, seed, .. } = *options;
+            let options =
+                BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
+            Command::Write(WriteRequest::batch(Vec::new(), calls, options))
         };
-        self.keyspace.upgrade(batch.release);
+        self.keyspace.upgrade(options.release);
         if !self.owns_keys(batch.keys()) {
             return (instead(Vec::new()), CommandResult::WrongShard { epoch: self.epoch });
         }
-        if !batch.watched_keys_unchanged(&self.keyspace) {
-            return (instead(Vec::new()), CommandResult::Outputs(None));
+        if !batch.conditions_hold(&self.keyspace) {
+            let refused = WriteResult::ConditionFailed { current: None };
+            return (instead(Vec::new()), CommandResult::Write(refused));
         }
-        let mut stage = Stage::new(std::mem::take(&mut self.keyspace), batch);
-        let mut outputs = Vec::with_capacity(batch.calls.len());
+        let mut stage = Stage::new(std::mem::take(&mut self.keyspace), options);
+        let mut outputs = Vec::with_capacity(batch.commands.len());
         let whole = stage.attempt(|stage| {
-            let mut room = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
-            for at in 0..batch.calls.len() {
-                let output =
-                    stage.attempt(|stage| fit(self.run_call(batch, at, stage, run)?, room));
+            let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
+            for (at, call) in batch.calls().enumerate() {
+                let output = match options.script_time.failure(at) {
+                    Some(why) => why.clone().into(),
+                    None => stage.attempt(|stage| fit(self.run_call(call, stage, run)?, room)),
+                };
                 if stage.is_brief() && output.failed_with(FailureKind::Slow) {
                     return Err(SLOW);
                 }
-                if let Some(why) = limit::aborting(&output).filter(|_| batch.is_transaction) {
+                if let Some(why) = limit::aborting(&output).filter(|_| options.is_transaction) {
                     return Err(why);
                 }
                 room = room.saturating_sub(output.bytes());
@@ -150,23 +158,16 @@ impl State {
         let outputs = if whole == Output::Done { outputs } else { vec![whole] };
         let (keyspace, calls) = stage.end();
         self.keyspace = keyspace;
-        (instead(calls), CommandResult::Outputs(Some(outputs)))
+        let result = WriteResult::executed(outputs.into_iter().map(KeyResult::Output));
+        (instead(calls), CommandResult::Write(result))
     }
 
-    /// Runs the call at this position of `batch`.
     fn run_call(
         &self,
-        batch: &Batch,
-        at: usize,
+        call: &Call,
         stage: &mut Stage,
         run: &mut Interpreter<'_>,
     ) -> Result<Output, Failure> {
-        if let ScriptTime::Tried(failed) = &batch.script_time
-            && let Some((_, why)) = failed.iter().find(|(failed, _)| *failed == at)
-        {
-            return Err(why.clone());
-        }
-        let call = &batch.calls[at];
         let Some(script) = call.script() else { return Ok(stage.execute(call)) };
         let reply = stage.run(&script, self.key_scope(call), run)?;
         Ok(stage.publishing(reply))

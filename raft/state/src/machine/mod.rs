@@ -25,31 +25,27 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::limits;
 use steadfast_codec::types::{Epoch, Key, LogTime, Revision, Slot};
 
 use self::meta::Meta;
 use crate::commands::context::CallContext;
-use crate::commands::string::{increment, put};
-use crate::commands::{self, Looked, key, transaction};
+use crate::commands::{self, Looked};
 use crate::entry::call::Call;
 use crate::entry::eviction::Policy;
 use crate::entry::meta::MetaCommand;
-use crate::entry::{Command, CommandResult, Entry, Reply, codec};
+use crate::entry::reply::{CommandResult, Reply};
+use crate::entry::request::WriteRequest;
+use crate::entry::{Command, Entry};
 use crate::keyspace::namespaces::ShardNamespaces;
 pub use crate::keyspace::stored::Stored;
 use crate::keyspace::uses::hash;
-use crate::keyspace::{Changes, KEY_OVERHEAD_BYTES, Keyspace, counted_bytes};
+use crate::keyspace::{Changes, Keyspace, counted_bytes};
 
 pub mod content;
 mod cost;
 pub mod effects;
 pub mod meta;
 pub mod release;
-
-/// The maximum accounted size of a string key.
-const PLAIN_BYTES_MAX: u64 =
-    (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
 
 /// The contents of one shard: a pure function of its log.
 ///
@@ -224,74 +220,9 @@ impl State {
         self.keyspace.namespaces()
     }
 
-    /// Returns what a command would add if it were applied now.
-    pub fn growth(&self, command: &Command) -> Growth {
-        match command {
-            Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) => {
-                return Growth::default();
-            }
-            // An existing number may gain a digit; that is no reason to reject increments.
-            Command::Increment { increment, .. } if self.keyspace.get(&increment.key).is_some() => {
-                return Growth::default();
-            }
-            Command::Increment { .. }
-            | Command::Put { .. }
-            | Command::Transact(_)
-            | Command::Run(_) => {}
-        }
-        let (mut after, mut changes) = (self.clone(), Changes::default());
-        after.execute(command, &mut changes);
-        let largest = |state: &Self| {
-            let keys = changes.keys.iter().map(|key| state.keyspace.key_bytes(key.as_bytes()));
-            keys.max().unwrap_or(0)
-        };
-        let (before, now) = (largest(self), largest(&after));
-        Growth {
-            bytes: after.bytes().saturating_sub(self.bytes()),
-            key_bytes: if before < now { now } else { 0 },
-        }
-    }
-
-    /// Returns an upper bound on a command's growth in any state, if there is one. Cheaper.
-    pub fn growth_max(command: &Command) -> u64 {
-        let items = match command {
-            Command::Transact(transaction) => transaction.items() as u64,
-            Command::Run(batch) if batch.calls.iter().any(Call::copies) => return u64::MAX,
-            // Some write more than their arguments: a bit set far past the end.
-            Command::Run(batch) => {
-                let words = batch.calls.iter().map(|call| call.words.len() as u64).sum::<u64>();
-                let more = batch.calls.len() as u64 * limits::VALUE_BYTES_MAX as u64;
-                return codec::command_bytes(command) as u64 + more + words * KEY_OVERHEAD_BYTES;
-            }
-            Command::Put { .. }
-            | Command::Delete { .. }
-            | Command::Increment { .. }
-            | Command::Own { .. }
-            | Command::Meta(_) => 1,
-        };
-        let item_bytes = KEY_OVERHEAD_BYTES + increment::SUM_BYTES_MAX;
-        codec::command_bytes(command) as u64 + items * item_bytes
-    }
-
-    /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than
-    /// [`State::growth`].
-    pub fn key_bytes_max(&self, command: &Command) -> u64 {
-        let Command::Run(batch) = command else { return Self::growth_max(command) };
-        if batch.calls.iter().any(Call::copies) {
-            return u64::MAX;
-        }
-        let words = batch.calls.iter().map(|call| call.words.len() as u64).sum::<u64>();
-        let new = codec::command_bytes(command) as u64 + words * KEY_OVERHEAD_BYTES;
-        let collections = batch.keys().map(|key| self.keyspace.collection_bytes(key));
-        let added = match collections.max().unwrap_or(0) {
-            0 => new,
-            // Data moved between keys is not in the arguments.
-            largest => {
-                let moves = batch.calls.iter().filter(|call| 1 < call.keys().count()).count();
-                largest + new + moves as u64 * limits::VALUE_BYTES_MAX as u64
-            }
-        };
-        added.max(PLAIN_BYTES_MAX)
+    /// Whether the conditions of a request hold now.
+    pub fn conditions_hold(&self, request: &WriteRequest) -> bool {
+        request.conditions_hold(&self.keyspace)
     }
 
     /// Returns the earliest deadline of any stored key. It has passed if expired keys wait for
@@ -306,49 +237,24 @@ impl State {
     }
 
     fn execute(&mut self, command: &Command, changes: &mut Changes) -> Reply {
-        if let Command::Run(batch) = command {
-            self.keyspace.upgrade(batch.release);
-        }
-        let is_here = match command {
-            Command::Own { .. } | Command::Meta(_) => true,
-            Command::Run(batch) => self.owns_keys(batch.keys()),
-            Command::Put { .. }
-            | Command::Delete { .. }
-            | Command::Increment { .. }
-            | Command::Transact(_) => command.slot().is_some_and(|slot| self.owns(slot)),
-        };
-        let result = if is_here {
-            let checkpoint = self.keyspace.checkpoint(|| limited_keys(command), changes);
-            let result = self.change(command, changes);
-            match self.keyspace.enforce_limits(checkpoint, changes) {
-                Ok(()) => result,
-                Err(violation) => CommandResult::OverLimit(violation.into()),
-            }
-        } else {
-            CommandResult::WrongShard { epoch: self.epoch }
+        let result = match command {
+            Command::Write(request) => self.write(request, changes),
+            Command::Own { slots, epoch } => self.own(slots, *epoch),
+            Command::Meta(command) => self.change_meta(command),
         };
         Reply { result, applied: self.applied(), log_time: self.now() }
     }
 
-    fn change(&mut self, command: &Command, changes: &mut Changes) -> CommandResult {
-        if let Command::Run(batch) = command {
-            return CommandResult::Outputs(commands::run(batch, &mut self.keyspace, changes));
+    fn write(&mut self, request: &WriteRequest, changes: &mut Changes) -> CommandResult {
+        if let Some(options) = request.batch_options() {
+            self.keyspace.upgrade(options.release);
         }
-        let mut edit = self.keyspace.edit(changes, CallContext::outside(0));
-        match command {
-            Command::Put { key, value, ttl, condition } => {
-                put::put(edit.by("SET"), key, value, *ttl, *condition)
-            }
-            Command::Delete { key, condition } => {
-                key::delete::delete(edit.by("DEL"), key, *condition)
-            }
-            Command::Increment { increment, condition } => {
-                increment::increment_if(edit.by("INCRBY"), increment, *condition)
-            }
-            Command::Transact(transaction) => transaction::transact(&mut edit, transaction),
-            Command::Run(_) => unreachable!("each of its calls edits by itself"),
-            Command::Own { slots, epoch } => self.own(slots, *epoch),
-            Command::Meta(command) => self.change_meta(command),
+        if !self.owns_keys(request.keys()) {
+            return CommandResult::WrongShard { epoch: self.epoch };
+        }
+        match commands::request::execute(request, &mut self.keyspace, changes) {
+            Ok(result) => CommandResult::Write(result),
+            Err(violation) => CommandResult::OverLimit(violation.into()),
         }
     }
 
@@ -379,17 +285,5 @@ impl State {
             }
         }
         CommandResult::Meta { version: self.meta.version(), changed }
-    }
-}
-
-/// Returns the keys for which a command is checked against the limits of namespaces. Calls are checked one by one.
-fn limited_keys(command: &Command) -> Vec<&[u8]> {
-    match command {
-        Command::Put { key, .. } => vec![key.as_bytes()],
-        Command::Increment { increment, .. } => vec![increment.key.as_bytes()],
-        Command::Transact(transaction) => transaction.keys().map(Key::as_bytes).collect(),
-        Command::Delete { .. } | Command::Own { .. } | Command::Meta(_) | Command::Run(_) => {
-            Vec::new()
-        }
     }
 }

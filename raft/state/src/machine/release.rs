@@ -5,6 +5,7 @@ use steadfast_codec::types::Release;
 use crate::commands::Operation;
 use crate::entry::Command;
 use crate::entry::meta::MetaCommand;
+use crate::entry::request::WriteRequest;
 
 /// A command is of a later release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,17 +21,17 @@ pub enum Unsupported {
 impl Command {
     /// Checks that this build knows all of it.
     pub fn check_supported(&self) -> Result<(), Unsupported> {
-        let (release, calls) = if let Self::Run(batch) = self {
-            (batch.release, &batch.calls[..])
-        } else if let Self::Meta(MetaCommand::Release(release)) = self {
-            (*release, &[][..])
+        let release = if let Self::Meta(MetaCommand::Release(release)) = self {
+            *release
         } else {
-            return Ok(());
+            let options = self.request().and_then(WriteRequest::batch_options);
+            options.map_or(Release::FIRST, |options| options.release)
         };
         if Release::LATEST < release {
             return Err(Unsupported::Release(release));
         }
-        let unknown = calls.iter().find(|call| Operation::numbered(call.operation).is_none());
+        let mut calls = self.request().into_iter().flat_map(WriteRequest::calls);
+        let unknown = calls.find(|call| Operation::numbered(call.operation).is_none());
         unknown.map_or(Ok(()), |call| Err(Unsupported::Operation(call.operation)))
     }
 }

@@ -2,11 +2,17 @@
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{Epoch, Key, LogTime, Revision, Slot};
-use steadfast_codec::{Decode, Encode, Format, limits};
+use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Batch, Call, DEPTH_MAX, OUTPUTS, Output};
+use steadfast_state::entry::call::{Call, DEPTH_MAX, Output};
+use steadfast_state::entry::reply::{KeyResult, WriteResult};
+use steadfast_state::entry::request::{
+    BatchOptions, Condition, Predicate, RequestMode, WriteRequest,
+};
 use steadfast_state::entry::{Command, Entry};
 use steadfast_state::machine::State;
+
+use super::codec::check_round_trip;
 
 fn call(name: &str, words: Vec<Bytes>) -> Call {
     let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
@@ -21,20 +27,22 @@ fn text(text: &'static str) -> Bytes {
 fn batches_and_their_answers_keep_their_bytes() {
     let key = Key::try_from(text("k")).expect("a short key");
     let calls = vec![call("SET", vec![text("k"), text("v")]), call("TTL", vec![text("k")])];
-    let watched = vec![(key, Revision(7))];
+    let predicate = Predicate::Unchanged { revision: Revision(7), since: None };
+    let options =
+        BatchOptions { output_bytes_max: 9, visits_max: 5, seed: 3, ..Default::default() };
     let batch =
-        Batch { watched, output_bytes_max: 9, visits_max: 5, seed: 3, calls, ..Batch::default() };
+        Command::Write(WriteRequest::batch(vec![Condition { key, predicate }], calls, options));
     let mut out = BytesMut::new();
     batch.put(&mut out);
-    assert_eq!(out.len(), batch.encoded_len());
+    assert_eq!((out[0], out.len()), (7, batch.encoded_len()));
     let golden = "\\x00\\x01\\x00\\x01k\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x07\\x00\\x00\\x00\\t\
         \\x00\\x00\\x00\\x05\\x00\\x00\\x00\\x00\\x00\\x00\\x00\\x03\
         \\x00\\x02\\x00\\x12\\x00\\x02\\x00\\x00\\x00\\x01k\\x00\\x00\\x00\\x01v\
         \\x00\\x07\\x00\\x01\\x00\\x00\\x00\\x01k";
-    assert_eq!(out.escape_ascii().to_string(), golden);
+    assert_eq!(out[1..].escape_ascii().to_string(), golden);
     let bytes = out.freeze();
-    assert_eq!(Batch::get(&mut bytes.clone()), Ok(batch));
-    assert!((0..bytes.len()).all(|len| Batch::get(&mut bytes.slice(..len)).is_err()));
+    assert_eq!(Command::get(&mut bytes.clone()), Ok(batch));
+    assert!((0..bytes.len()).all(|len| Command::get(&mut bytes.slice(..len)).is_err()));
 
     let outputs = vec![
         Output::Nil,
@@ -49,10 +57,9 @@ fn batches_and_their_answers_keep_their_bytes() {
         Output::Set(vec![Output::Bytes(text("a"))]),
         Output::Failed("no".into()),
     ];
-    for outputs in [None, Some(outputs)] {
-        let mut out = BytesMut::new();
-        OUTPUTS.put(&outputs, &mut out);
-        assert_eq!(OUTPUTS.get(&mut out.freeze()), Ok(outputs));
+    let ran = WriteResult::executed(outputs.into_iter().map(KeyResult::Output));
+    for result in [WriteResult::ConditionFailed { current: None }, ran] {
+        check_round_trip(&result, &RequestMode::Batch(BatchOptions::default()));
     }
     let deep = (0..=DEPTH_MAX).fold(Output::Nil, |inner, _| Output::List(vec![inner]));
     let mut out = BytesMut::new();
@@ -69,9 +76,10 @@ fn no_batch_adds_more_than_its_upper_bound() {
     let large = Bytes::from(vec![b'v'; limits::VALUE_BYTES_MAX]);
     let many = (0..6).flat_map(|n| [Bytes::from(format!("{{a}}{n}")), large.clone()]).collect();
     let set = call("SET", vec![text("{a}from"), large.clone()]);
-    let run = |calls| {
+    let run = |calls: Vec<Call>| {
         let (output_bytes_max, visits_max) = (1 << 20, 1 << 20);
-        Command::Run(Box::new(Batch { output_bytes_max, visits_max, calls, ..Batch::default() }))
+        let options = BatchOptions { output_bytes_max, visits_max, ..Default::default() };
+        Command::Write(WriteRequest::batch(Vec::new(), calls, options))
     };
     let commands = vec![own, run(vec![set])];
     state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });

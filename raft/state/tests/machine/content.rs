@@ -8,11 +8,12 @@ use steadfast_codec::types::{
     Value,
 };
 use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Batch, Call};
+use steadfast_state::entry::call::Call;
 use steadfast_state::entry::eviction::{Eviction, Policy};
 use steadfast_state::entry::membership::{Decision, Request};
 use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
-use steadfast_state::entry::{Command, Condition, Entry};
+use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::keyspace::sketch::PAGE_BYTES;
 use steadfast_state::keyspace::uses::{Uses, hash};
 use steadfast_state::machine::State;
@@ -29,7 +30,7 @@ fn own(ranges: &[(u16, u16)]) -> Command {
 }
 
 fn put(name: &str, value: Value, ttl: Option<u64>) -> Command {
-    Command::Put { key: key(name), value, ttl: ttl.map(TtlMs), condition: Condition::Always }
+    Command::Write(KeyCommand::Put { key: key(name), value, ttl: ttl.map(TtlMs) }.into())
 }
 
 fn stream(state: &State) -> Vec<u8> {
@@ -159,8 +160,12 @@ fn after(commands: &[&str]) -> State {
         let (operation, _) = Operation::named(&name).expect("it is listed");
         Call { operation, words: words.collect() }
     };
-    let calls = commands.iter().map(call).collect();
-    let run = Command::Run(Box::new(Batch { output_bytes_max: 99, calls, ..Batch::default() }));
+    let calls: Vec<_> = commands.iter().map(call).collect();
+    let run = Command::Write(WriteRequest::batch(
+        Vec::new(),
+        calls,
+        BatchOptions { output_bytes_max: 99, ..Default::default() },
+    ));
     let mut state = State::default();
     state.apply(&entry(16, vec![own(&[(0, 16383)]), run]));
     state

@@ -34,9 +34,11 @@ fn events_skip_rollbacks_and_report_overwritten_expiry() {
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
     let value = Value::try_from(bytes::Bytes::new()).unwrap();
     let (mut keyspace, mut changes) = (Keyspace::default(), Changes::default());
-    let mut edit = keyspace.edit(&mut changes, CallContext::outside(0));
-    edit.put(&key, &value, Some(LogTime(5)));
-    assert_eq!(edit.all_or_nothing(|edit| Err::<(), _>(edit.remove(&key))), Err(true));
+    keyspace.edit(&mut changes, CallContext::outside(0)).put(&key, &value, Some(LogTime(5)));
+    let mut start = keyspace.savepoint(&changes);
+    start.undo.save(&keyspace, key.as_bytes());
+    assert!(keyspace.edit(&mut changes, CallContext::outside(0)).remove(&key));
+    keyspace.restore(start, &mut changes);
     keyspace.pass(LogTime(9), 0, &mut changes);
     keyspace.edit(&mut changes, CallContext::outside(0)).put(&key, &value, None);
     let created = |new_deadline| Effect::Put { created: true, new_deadline };

@@ -6,9 +6,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Epoch, LogTime, Slot, TtlMs};
 use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Batch, Call};
+use steadfast_state::entry::call::Call;
 use steadfast_state::entry::eviction::{Eviction, Order, Policy};
-use steadfast_state::entry::{Command, Condition, Entry};
+use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::keyspace::uses::{Uses, hash};
 use steadfast_state::machine::State;
 use steadfast_state::machine::content::Loader;
@@ -25,7 +26,7 @@ fn name(number: u64) -> String {
 
 fn put(number: u64, ttl: Option<u64>) -> Command {
     let (key, value) = (key(&name(number)), value(VALUE));
-    Command::Put { key, value, ttl: ttl.map(TtlMs), condition: Condition::Always }
+    Command::Write(KeyCommand::Put { key, value, ttl: ttl.map(TtlMs) }.into())
 }
 
 fn entry(stamp: u64, policy: Policy, reads: &[u64], commands: Vec<Command>) -> Entry {
@@ -147,8 +148,9 @@ fn s3_fifo_takes_a_first_expire_for_no_use() {
     let mut uses_after = |name: &str, word: &'static str| {
         let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
         let calls = vec![Call { operation, words: vec!["k".into(), word.into()] }];
-        let batch = Batch { calls, output_bytes_max: 100, visits_max: 100, ..Batch::default() };
-        state.apply(&entry(2, Policy::AllKeysS3Fifo, &[], vec![Command::Run(batch.into())]));
+        let options = BatchOptions { output_bytes_max: 100, visits_max: 100, ..Default::default() };
+        let batch = WriteRequest::batch(Vec::new(), calls, options);
+        state.apply(&entry(2, Policy::AllKeysS3Fifo, &[], vec![Command::Write(batch)]));
         state.keyspace().uses().of(hash(b"k"))
     };
     let steps = [("SADD", "a"), ("EXPIRE", "60"), ("SADD", "b"), ("EXPIRE", "90")];

@@ -5,12 +5,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, TtlMs};
 use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Batch, Call, Output};
+use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::eviction::{Eviction, Policy, Scope};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{Namespace, Namespaces};
-use steadfast_state::entry::transaction::{Step, Transaction};
-use steadfast_state::entry::{Command, CommandResult, Condition, Entry};
+use steadfast_state::entry::reply::{CommandResult, KeyResult, WriteResult};
+use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::keyspace::usage::Usage;
 use steadfast_state::keyspace::uses::hash;
 use steadfast_state::machine::State;
@@ -40,16 +41,13 @@ fn redis(line: &str) -> Command {
     let mut words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
     let (operation, _) = Operation::named(&words.next().unwrap()).unwrap();
     let calls = vec![Call { operation, words: words.collect() }];
-    Command::Run(Box::new(Batch {
-        calls,
-        output_bytes_max: u32::MAX,
-        visits_max: u32::MAX,
-        ..Batch::default()
-    }))
+    let options =
+        BatchOptions { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
+    Command::Write(WriteRequest::batch(Vec::new(), calls, options))
 }
 
 fn put(name: &str, text: &str) -> Command {
-    Command::Put { key: key(name), value: value(text), ttl: None, condition: Condition::Always }
+    Command::Write(KeyCommand::Put { key: key(name), value: value(text), ttl: None }.into())
 }
 
 fn entry_on_full_node(policy: Policy, bytes_max: u64, commands: Vec<Command>) -> Entry {
@@ -207,15 +205,15 @@ fn write_over_a_limit_changes_nothing() {
     );
     state.apply(&entry(vec![put("t1", "v"), put("e1", "v")]));
     let then = vec![
-        Step::Delete { key: key("e1") },
-        Step::Put { key: key("q{e1}"), value: value("v"), ttl: None },
+        KeyCommand::Delete(key("e1")),
+        KeyCommand::Put { key: key("q{e1}"), value: value("v"), ttl: None },
     ];
-    let transaction = Transaction { checks: vec![], then, otherwise: vec![], found_bytes_max: 0 };
+    let transaction = WriteRequest::transaction(vec![], then, vec![], 0);
     for (command, error) in [
         (put("q2", "v"), "Quota"),
         (put("e2", &long), "Quota"),
         (put("v", &long), "ValueSize"),
-        (Command::Transact(transaction.into()), "Quota"),
+        (Command::Write(transaction), "Quota"),
         (redis("SET t2 v EX 9"), "OOM"),
         (redis("RPUSH qlist c"), "OOM"),
         (redis("MSET other 1 q2 2"), "OOM"),
@@ -260,24 +258,27 @@ fn default_ttl_goes_to_keys_that_are_created_or_set() {
         ("SADD k b", -1),
     ] {
         apply(&mut state, redis(line));
-        let expected = CommandResult::Outputs(Some(vec![Output::Integer(ttl)]));
-        assert_eq!(apply(&mut state, redis("PTTL k")), expected, "{line}");
+        assert_eq!(output(&mut state, "PTTL k"), Output::Integer(ttl), "{line}");
     }
     assert_eq!(
         apply(&mut state, put("k", "v")),
-        CommandResult::Stored { created: false, deadline: Some(LogTime(51)) }
+        CommandResult::Write(WriteResult::executed([KeyResult::Stored {
+            created: false,
+            deadline: Some(LogTime(51))
+        }]))
     );
     assert_eq!(
         apply(&mut state, put("l", "v")),
-        CommandResult::Stored { created: true, deadline: None }
+        CommandResult::Write(WriteResult::executed([KeyResult::Stored {
+            created: true,
+            deadline: None
+        }]))
     );
 }
 
 fn output(state: &mut State, line: &str) -> Output {
-    let CommandResult::Outputs(Some(mut outputs)) = apply(state, redis(line)) else {
-        panic!("{line}")
-    };
-    outputs.remove(0)
+    let CommandResult::Write(result) = apply(state, redis(line)) else { panic!("{line}") };
+    result.into_outputs().expect("nothing is watched").remove(0)
 }
 
 #[test]

@@ -6,8 +6,10 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Epoch, LogTime, Release, Slot};
 use steadfast_state::commands::{self, OPERATIONS, Operation};
-use steadfast_state::entry::call::{Batch, Call, Output};
-use steadfast_state::entry::{Command, CommandResult, Entry};
+use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::reply::CommandResult;
+use steadfast_state::entry::request::{BatchOptions, WriteRequest};
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::keyspace::counted_bytes;
 use steadfast_state::machine::content::Loader;
 use steadfast_state::machine::{State, Stored};
@@ -96,14 +98,15 @@ fn word(place: &'static str, random: &mut StdRng) -> &'static str {
 
 fn entry(random: &mut StdRng, stamp: u64, calls: &[Call]) -> Entry {
     let count = random.random_range(0..4);
-    let calls = (0..count).filter_map(|_| calls.choose(random).cloned()).collect();
+    let calls: Vec<_> = (0..count).filter_map(|_| calls.choose(random).cloned()).collect();
     let (output_bytes_max, visits_max) = (random.random_range(0..2 << 20), 1_000);
-    let batch =
-        Batch { output_bytes_max, visits_max, seed: random.random(), calls, ..Batch::default() };
+    let options =
+        BatchOptions { output_bytes_max, visits_max, seed: random.random(), ..Default::default() };
     // The shard is upgraded on the way.
     let release = if stamp < 20_000 { Release::V0_2 } else { Release::LATEST };
     let is_transaction = release != Release::V0_2 && random.random();
-    let commands = vec![Command::Run(Box::new(Batch { release, is_transaction, ..batch }))];
+    let options = BatchOptions { release, is_transaction, ..options };
+    let commands = vec![Command::Write(WriteRequest::batch(Vec::new(), calls, options))];
     Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }
 
@@ -177,12 +180,14 @@ pub(super) fn fill(command: &str, key: &str) -> Call {
 /// Returns the state after a call, and the call's error or else an empty text.
 pub(super) fn run(state: &State, call: &Call) -> (State, String) {
     let (mut state, calls) = (state.clone(), vec![call.clone()]);
-    let batch = Batch { output_bytes_max: 1 << 10, visits_max: 100, calls, ..Batch::default() };
-    let (stamp, commands) = (LogTime(1_800_000_000_000), vec![Command::Run(Box::new(batch))]);
+    let options = BatchOptions { output_bytes_max: 1 << 10, visits_max: 100, ..Default::default() };
+    let batch = WriteRequest::batch(Vec::new(), calls, options);
+    let (stamp, commands) = (LogTime(1_800_000_000_000), vec![Command::Write(batch)]);
     let mut applied = state.apply(&Entry { stamp, expired_max: 0, eviction: None, commands });
-    let CommandResult::Outputs(Some(outputs)) = applied.replies.remove(0).result else {
-        panic!("a batch without watched keys has outputs")
+    let CommandResult::Write(result) = applied.replies.remove(0).result else {
+        panic!("{call:?} was refused")
     };
+    let outputs = result.into_outputs().expect("nothing is watched");
     (state, if let Output::Failed(why) = &outputs[0] { why.to_string() } else { String::new() })
 }
 
@@ -192,14 +197,10 @@ fn a_lease_on_a_missing_key_outlives_a_snapshot() {
     let run = |state: &mut State, stamp: u64| {
         let (operation, _) = Operation::named(b"MISSLEASE").expect("it is listed");
         let calls = vec![Call { operation, words: vec!["a".into(), "5000".into()] }];
-        let batch = Batch {
-            output_bytes_max: 1_000,
-            visits_max: 1_000,
-            seed: 0,
-            calls,
-            ..Batch::default()
-        };
-        let commands = vec![Command::Run(Box::new(batch))];
+        let options =
+            BatchOptions { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
+        let batch = WriteRequest::batch(Vec::new(), calls, options);
+        let commands = vec![Command::Write(batch)];
         state.apply(&Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
     };
     let mut state = filled_by(&[]);

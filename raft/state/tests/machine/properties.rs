@@ -7,18 +7,21 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use steadfast_codec::types::{Epoch, Key, LogTime, NodeId, Revision, Slot, TtlMs, Value};
 use steadfast_state::entry::eviction::{Eviction, Policy};
-use steadfast_state::entry::increment::{Counted, Increment, TtlPolicy, Uncounted};
+use steadfast_state::entry::increment::{Increment, IncrementError, IncrementResult, TtlPolicy};
 use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
-use steadfast_state::entry::transaction::{
-    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
+use steadfast_state::entry::reply::{
+    AbortReason, CommandResult, KeyResult, Reply, VersionedValue, WriteResult,
 };
-use steadfast_state::entry::{Command, CommandResult, Condition, Entry, Reply, codec};
+use steadfast_state::entry::request::{
+    Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
+};
+use steadfast_state::entry::{Command, Entry, codec};
 use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
 use steadfast_state::machine::content::Loader;
 use steadfast_state::machine::{Growth, State};
 
 use crate::codec::any::{
-    any_condition, any_increment, any_meta_command, any_slots, any_transaction, any_value,
+    any_condition, any_increment, any_meta_command, any_slots, any_transaction, any_value, single,
 };
 use crate::codec::{key, slots};
 
@@ -36,26 +39,21 @@ fn any_command() -> impl Strategy<Value = Command> {
     let ttl = prop_oneof![2 => Just(None), 3 => (1..60_u64).prop_map(|ms| Some(TtlMs(ms)))];
     let owned = prop_oneof![4 => Just(slots(&[(0, Slot::COUNT - 1)])), 1 => any_slots()];
     prop_oneof![
-        8 => (any_key(), any_value(), ttl, any_condition(0..40_u64)).prop_map(
-            |(key, value, ttl, condition)| Command::Put { key, value, ttl, condition }
-        ),
+        8 => (any_key(), any_value(), ttl, any_condition(0..40_u64))
+            .prop_map(|(key, value, ttl, test)| single(KeyCommand::Put { key, value, ttl }, test)),
         4 => (any_key(), any_condition(0..40_u64))
-            .prop_map(|(key, condition)| Command::Delete { key, condition }),
+            .prop_map(|(key, test)| single(KeyCommand::Delete(key), test)),
         1 => (owned, 0..9_u64)
             .prop_map(|(slots, epoch)| Command::Own { slots, epoch: Epoch(epoch) }),
         2 => any_meta_command().prop_map(Command::Meta),
-        5 => (any_increment(any_key(), 1..60_u64), any_condition(0..40_u64)).prop_map(
-            |(increment, condition)| Command::Increment {
-                increment: Box::new(increment),
-                condition
-            }
-        ),
+        5 => (any_increment(any_key(), 1..60_u64), any_condition(0..40_u64))
+            .prop_map(|(increment, test)| single(KeyCommand::Increment(increment.into()), test)),
         5 => any_transaction(
             prop::sample::select(&KEYS_OF_A_SLOT).prop_map(key).boxed(),
             60,
             0..40_u64
         )
-        .prop_map(|transaction| Command::Transact(Box::new(transaction))),
+        .prop_map(Command::Write),
     ]
 }
 
@@ -130,36 +128,11 @@ impl Plain {
     }
 
     fn execute(&mut self, command: &Command) -> CommandResult {
-        if key_of(command).is_some_and(|key| !self.owns(key)) {
-            return CommandResult::WrongShard { epoch: Epoch(self.epoch) };
-        }
         match command {
-            Command::Put { condition, .. }
-            | Command::Delete { condition, .. }
-            | Command::Increment { condition, .. }
-                if !self.holds(key_of(command).expect("it has one"), *condition) =>
-            {
-                let found = self.keys.get(key_of(command).expect("it has one"));
-                let current = found.map(|(_, revision, _)| Revision(*revision));
-                CommandResult::ConditionFailed { current }
+            Command::Write(request) if !self.owns(key_of(request)) => {
+                CommandResult::WrongShard { epoch: Epoch(self.epoch) }
             }
-            Command::Transact(transaction) => self.transact(transaction),
-            Command::Run(_) => unreachable!("scripts say what these do"),
-            Command::Increment { increment, .. } => match self.count(increment) {
-                Ok(counted) => CommandResult::Counted(counted),
-                Err(uncounted) => CommandResult::Uncounted(uncounted),
-            },
-            Command::Put { key, value, ttl, .. } => {
-                self.applied += 1;
-                let deadline = ttl.map(|ttl| self.now + ttl.0);
-                let before = self.keys.insert(key.clone(), (value.clone(), self.applied, deadline));
-                CommandResult::Stored { created: before.is_none(), deadline: deadline.map(LogTime) }
-            }
-            Command::Delete { key, .. } => {
-                let existed = self.keys.remove(key).is_some();
-                self.applied += u64::from(existed);
-                CommandResult::Deleted { existed }
-            }
+            Command::Write(request) => CommandResult::Write(self.write(request)),
             Command::Own { slots, epoch } => {
                 if self.epoch < epoch.0 {
                     (self.owned, self.epoch) = (slots.clone(), epoch.0);
@@ -174,7 +147,7 @@ impl Plain {
         }
     }
 
-    fn count(&mut self, increment: &Increment) -> Result<Counted, Uncounted> {
+    fn count(&mut self, increment: &Increment) -> Result<IncrementResult, IncrementError> {
         let Increment { key, by, initial, min, max, life } = increment;
         let before = self.keys.get(key);
         let current = match before {
@@ -182,13 +155,14 @@ impl Plain {
             Some((value, _, _)) => {
                 let text = String::from_utf8_lossy(value.as_bytes()).into_owned();
                 let number = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
-                number.ok_or(Uncounted::NotANumber)?
+                number.ok_or(IncrementError::NotANumber)?
             }
         };
         let sum = i128::from(current) + i128::from(*by);
-        let value = i64::try_from(sum).map_err(|_too_large| Uncounted::Overflow { current })?;
+        let value =
+            i64::try_from(sum).map_err(|_too_large| IncrementError::Overflow { current })?;
         if !(min.unwrap_or(i64::MIN)..=max.unwrap_or(i64::MAX)).contains(&value) {
-            return Err(Uncounted::PastBound { current });
+            return Err(IncrementError::PastBound { current });
         }
         let created = before.is_none();
         let deadline = match life {
@@ -201,75 +175,78 @@ impl Plain {
         self.applied += 1;
         let text = crate::codec::value(&value.to_string());
         self.keys.insert(key.clone(), (text, self.applied, deadline));
-        Ok(Counted { value, created, deadline: deadline.map(LogTime) })
+        Ok(IncrementResult { value, created, deadline: deadline.map(LogTime) })
     }
 
     /// Runs each step as its own command, then gives all one revision, or rolls back.
-    fn transact(&mut self, transaction: &Transaction) -> CommandResult {
-        let holds = |Check { key, test }: &Check| {
-            let found = self.keys.get(key);
-            match test {
-                Test::Absent => found.is_none(),
-                Test::Present => found.is_some(),
-                Test::RevisionIs(revision) => found.is_some_and(|(_, it, _)| *it == revision.0),
-                Test::ValueIs(value) => found.is_some_and(|(it, _, _)| it == value),
+    fn write(&mut self, request: &WriteRequest) -> WriteResult {
+        let succeeded = request.conditions.iter().all(|condition| self.holds(condition));
+        let (steps, found_bytes_max) = match &request.mode {
+            RequestMode::Single if succeeded => (&request.commands[..], 0),
+            RequestMode::Single => {
+                let current = self.keys.get(key_of(request)).map(|(_, it, _)| Revision(*it));
+                return WriteResult::ConditionFailed { current };
             }
+            RequestMode::Transaction { otherwise, found_bytes_max } => {
+                (if succeeded { &request.commands[..] } else { &otherwise[..] }, *found_bytes_max)
+            }
+            RequestMode::Batch(_) => unreachable!("scripts say what these do"),
         };
-        let succeeded = transaction.checks.iter().all(holds);
-        let steps = if succeeded { &transaction.then } else { &transaction.otherwise };
         let (keys, applied) = (self.keys.clone(), self.applied);
         let (mut results, mut found_bytes) = (vec![], 0);
         for (step, it) in steps.iter().enumerate() {
             let result = self.take(it, applied + 1, &mut found_bytes).and_then(|result| {
-                let fits = found_bytes <= u64::from(transaction.found_bytes_max);
-                if fits { Ok(result) } else { Err(Obstacle::TooMuchFound) }
+                let fits = found_bytes <= u64::from(found_bytes_max);
+                if fits { Ok(result) } else { Err(AbortReason::TooMuchFound) }
             });
             match result {
                 Ok(result) => results.push(result),
-                Err(why) => {
+                Err(reason) => {
                     (self.keys, self.applied) = (keys, applied);
-                    let step = u16::try_from(step).expect("a few steps");
-                    return CommandResult::Aborted(Aborted { succeeded, step, why });
+                    let index = u16::try_from(step).expect("a few steps");
+                    return WriteResult::Aborted { succeeded, index, reason };
                 }
             }
         }
         let changed = applied < self.applied;
         self.applied = applied + u64::from(changed);
-        CommandResult::Transacted(Box::new(Transacted { succeeded, changed, results }))
+        let changed = changed && request.mode != RequestMode::Single;
+        WriteResult::Executed { succeeded, changed, results: results.into() }
     }
 
     fn take(
         &mut self,
-        step: &Step,
+        step: &KeyCommand,
         revision: u64,
         found_bytes: &mut u64,
-    ) -> Result<StepResult, Obstacle> {
-        let key = step.key();
+    ) -> Result<KeyResult, AbortReason> {
+        let key = step.key().expect("it is no call");
         let result = match step {
-            Step::Get { .. } => {
-                StepResult::FoundItem(self.keys.get(key).map(|(value, it, deadline)| {
+            KeyCommand::Get(_) => {
+                KeyResult::Found(self.keys.get(key).map(|(value, it, deadline)| {
                     *found_bytes += value.as_bytes().len() as u64;
                     let deadline = deadline.map(LogTime);
-                    FoundItem { value: value.clone(), revision: Revision(*it), deadline }
+                    VersionedValue { value: value.clone(), revision: Revision(*it), deadline }
                 }))
             }
-            Step::Put { value, ttl, .. } => {
+            KeyCommand::Put { value, ttl, .. } => {
                 self.applied += 1;
                 let deadline = ttl.map(|ttl| self.now + ttl.0);
                 let before = self.keys.insert(key.clone(), (value.clone(), 0, deadline));
                 let deadline = deadline.map(LogTime);
-                StepResult::Stored { created: before.is_none(), deadline }
+                KeyResult::Stored { created: before.is_none(), deadline }
             }
-            Step::Delete { .. } => {
+            KeyCommand::Delete(_) => {
                 let existed = self.keys.remove(key).is_some();
                 self.applied += u64::from(existed);
-                StepResult::Deleted { existed }
+                KeyResult::Deleted { existed }
             }
-            Step::Increment(increment) => {
-                StepResult::Counted(self.count(increment).map_err(Obstacle::Uncounted)?)
+            KeyCommand::Call(_) => unreachable!("scripts say what these do"),
+            KeyCommand::Increment(increment) => {
+                KeyResult::Incremented(self.count(increment).map_err(AbortReason::Increment)?)
             }
         };
-        if !matches!(step, Step::Get { .. })
+        if !matches!(step, KeyCommand::Get(_))
             && let Some((_, it, _)) = self.keys.get_mut(key)
         {
             *it = revision;
@@ -314,26 +291,22 @@ impl Plain {
         self.owned.iter().any(|range| range.contains(&Slot::of(key)))
     }
 
-    fn holds(&self, key: &Key, condition: Condition) -> bool {
-        let current = self.keys.get(key).map(|(_, revision, _)| *revision);
-        match condition {
-            Condition::Always => true,
-            Condition::Absent => current.is_none(),
-            Condition::Present => current.is_some(),
-            Condition::RevisionIs(revision) => current == Some(revision.0),
+    fn holds(&self, Condition { key, predicate }: &Condition) -> bool {
+        let found = self.keys.get(key);
+        match predicate {
+            Predicate::Absent => found.is_none(),
+            Predicate::Present => found.is_some(),
+            Predicate::RevisionIs(revision) => found.is_some_and(|(_, it, _)| *it == revision.0),
+            Predicate::ValueIs(value) => found.is_some_and(|(it, _, _)| it == value),
+            Predicate::Unchanged { .. } => unreachable!("only batches watch keys"),
         }
     }
 }
 
-/// Returns the first key that a command is about.
-fn key_of(command: &Command) -> Option<&Key> {
-    match command {
-        Command::Put { key, .. } | Command::Delete { key, .. } => Some(key),
-        Command::Increment { increment, .. } => Some(&increment.key),
-        Command::Transact(transaction) => transaction.keys().next(),
-        Command::Own { .. } | Command::Meta(_) => None,
-        Command::Run(_) => unreachable!("scripts say what these do"),
-    }
+/// Returns one of a request's keys, which are all in one slot.
+fn key_of(request: &WriteRequest) -> &Key {
+    let tested = request.conditions.first().map(|condition| &condition.key);
+    tested.or_else(|| request.all_commands().next()?.key()).expect("it has one")
 }
 
 /// Whether the model covers a command. Changes of the map's nodes are covered by scripts.
@@ -356,18 +329,17 @@ fn is_in_plain_words(command: &Command) -> bool {
 
 /// Returns the keys that a command stored something under, each once.
 fn keys_written(command: &Command, result: &CommandResult) -> BTreeSet<Key> {
-    match (command, result) {
-        (_, CommandResult::Stored { .. } | CommandResult::Counted(_)) => {
-            key_of(command).into_iter().cloned().collect()
-        }
-        (Command::Transact(transaction), CommandResult::Transacted(transacted)) => {
-            let Transaction { then, otherwise, .. } = &**transaction;
-            let steps = if transacted.succeeded { then } else { otherwise };
-            let writes = |step: &&Step| matches!(step, Step::Put { .. } | Step::Increment(_));
-            steps.iter().filter(writes).map(|step| step.key().clone()).collect()
-        }
-        _ => BTreeSet::new(),
-    }
+    let (
+        Command::Write(request),
+        CommandResult::Write(WriteResult::Executed { succeeded, results, .. }),
+    ) = (command, result)
+    else {
+        return BTreeSet::new();
+    };
+    let steps = request.all_commands().skip(if *succeeded { 0 } else { request.commands.len() });
+    let writes =
+        |step: &&KeyCommand| matches!(step, KeyCommand::Put { .. } | KeyCommand::Increment(_));
+    steps.take(results.len()).filter(writes).filter_map(KeyCommand::key).cloned().collect()
 }
 
 /// Checks the state's own invariants, from nothing but what is stored.
@@ -465,7 +437,9 @@ proptest! {
                 let commands = vec![command.clone()];
                 state.apply(&Entry { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
                 let grown = state.bytes().saturating_sub(before);
-                let digits = if matches!(command, Command::Increment { .. }) { 19 } else { 0 };
+                let single = command.request().filter(|it| it.mode == RequestMode::Single);
+                let counts = single.is_some_and(|it| matches!(it.commands[0], KeyCommand::Increment(_)));
+                let digits = if counts { 19 } else { 0 };
                 prop_assert!((growth..=growth + digits).contains(&grown), "{growth}, not {grown}");
             }
         }

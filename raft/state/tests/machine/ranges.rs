@@ -2,14 +2,14 @@
 
 use steadfast_codec::limits::QUICK_STEPS_MAX;
 use steadfast_codec::types::Release;
-use steadfast_state::entry::call::{Batch, Output};
+use steadfast_state::entry::call::Output;
 use steadfast_state::machine::State;
 
 use super::operations::{filled_by, rebuilt};
-use super::transactions::{apply, batch, entry};
+use super::transactions::{apply, batch, entry, with_options};
 
 fn run(state: &mut State, commands: &str) -> Output {
-    let batch = Batch { output_bytes_max: 1 << 22, ..batch(commands) };
+    let batch = with_options(batch(commands), |it| it.output_bytes_max = 1 << 22);
     apply(state, batch).0.expect("nothing is watched").pop().expect("a reply")
 }
 
@@ -68,7 +68,7 @@ fn a_range_of_members_goes_as_if_one_by_one() {
 fn ranges_of_members_are_limited_only_by_the_rules_of_0_2() {
     let mut state = filled_by(&[]);
     let members: String = (0..20).map(|n| format!(" {n} {n}")).collect();
-    let old = |commands: &str| Batch { release: Release::V0_2, ..batch(commands) };
+    let old = |commands: &str| with_options(batch(commands), |it| it.release = Release::V0_2);
     apply(&mut state, old(&format!("ZADD z{members}")));
     let (outputs, _) = apply(&mut state, old("ZREMRANGEBYRANK z 0 -1"));
     assert!(matches!(outputs.as_deref(), Some([Output::Failed(_)])));

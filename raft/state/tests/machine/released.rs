@@ -18,11 +18,15 @@ use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, Release, Revision};
 use steadfast_codec::{Decode, Encode, Sink, Source, limits};
 use steadfast_state::commands;
-use steadfast_state::entry::call::{Batch, Call};
+use steadfast_state::entry::call::Call;
+use steadfast_state::entry::request::{
+    BatchOptions, Condition, Predicate, RequestMode, WriteRequest,
+};
 use steadfast_state::entry::{Command, Entry, codec};
 use steadfast_state::machine::{Applied, State};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::codec::{key, reply_bytes, unhex};
 use super::operations::{FILLS, calls, fill, filled_by, run};
 
 /// Every release that logs operations.
@@ -34,7 +38,9 @@ fn path(release: Release) -> PathBuf {
 
 fn digest(applied: &Applied, state: &State) -> u64 {
     let mut out = BytesMut::new();
-    applied.replies.put(&mut out);
+    let mode = RequestMode::Batch(BatchOptions::default());
+    out.len16(applied.replies.len());
+    applied.replies.iter().for_each(|reply| out.raw(&reply_bytes(reply, &mode)));
     for event in &applied.changes.events {
         (&event.key, event.revision).put(&mut out);
         out.raw(event.operation.as_bytes());
@@ -44,7 +50,7 @@ fn digest(applied: &Applied, state: &State) -> u64 {
 }
 
 /// Returns a batch that gives a call's keys a type that suits it, makes the call, and writes once more.
-fn batch(call: Call, states: &[State], random: &mut StdRng) -> Batch {
+fn batch(call: Call, states: &[State], random: &mut StdRng) -> WriteRequest {
     let suits = |at: &usize| !run(&states[*at], &call).1.starts_with("WRONGTYPE");
     let suitable: Vec<_> = (1..FILLS.len()).filter(suits).collect();
     let commands = suitable.choose(random).map_or(&[][..], |at| FILLS[*at]);
@@ -58,7 +64,9 @@ fn batch(call: Call, states: &[State], random: &mut StdRng) -> Batch {
     let (output_bytes_max, visits_max) =
         if random.random_ratio(1, 5) { (70, 1) } else { (4 << 20, 1_000) };
     let (release, seed) = (Release::LATEST, random.random());
-    Batch { release, output_bytes_max, visits_max, seed, calls, ..Batch::default() }
+    let options =
+        BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
+    WriteRequest::batch(Vec::new(), calls, options)
 }
 
 fn record() {
@@ -66,7 +74,7 @@ fn record() {
     let (mut state, mut log) = (filled_by(&[]), BytesMut::new());
     let logged = calls(&mut random, "").into_iter().filter(|call| call.script().is_none());
     for (call, step) in logged.step_by(2).zip(0..) {
-        let commands = vec![Command::Run(batch(call, &states, &mut random).into())];
+        let commands = vec![Command::Write(batch(call, &states, &mut random))];
         let stamp = LogTime(1_800_000_000_000 + 700 * step);
         let entry = Entry { stamp, expired_max: 2, eviction: None, commands };
         (codec::encode(&entry), digest(&state.apply(&entry), &state)).put(&mut log);
@@ -111,20 +119,23 @@ fn the_latest_release_is_that_of_the_build() {
 #[test]
 fn batches_and_snapshots_of_0_3_keep_their_bytes() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let batch = Batch {
-        release: Release::V0_3,
-        is_transaction: true,
-        watched_since: vec![Revision(7)],
-        output_bytes_max: 99,
-        calls: vec![fill("SET k v", ""), fill("DEL k", "")],
-        ..Batch::default()
-    };
+    let (release, output_bytes_max) = (Release::V0_3, 99);
+    let options =
+        BatchOptions { release, is_transaction: true, output_bytes_max, ..Default::default() };
+    let batch = WriteRequest::batch(Vec::new(), [fill("SET k v", ""), fill("DEL k", "")], options);
+    let golden = "400000000063000000000000000000000000000200120002000000016b000000017600250001000000016b00\
+        0000030100010000000000000007";
+    // These bytes have a `since` without a watched key, which means nothing.
     assert_eq!(
-        hex(&batch.to_bytes()),
-        "400000000063000000000000000000000000000200120002000000016b000000017600250001000000016b00\
-        0000030100010000000000000007"
+        Command::from_bytes(unhex(&format!("07{golden}"))),
+        Ok(Command::Write(batch.clone()))
     );
-    assert_eq!(Batch::from_bytes(batch.to_bytes()).as_ref(), Ok(&batch));
+    let predicate = Predicate::Unchanged { revision: Revision(5), since: Some(Revision(7)) };
+    let conditions = vec![Condition { key: key("k"), predicate }];
+    let watching = Command::Write(WriteRequest { conditions, ..batch.clone() });
+    let golden = unhex(&format!("07 4001 0001 6b 0000000000000005 {}", &golden[4..]));
+    assert_eq!(watching.to_bytes(), golden);
+    assert_eq!(Command::from_bytes(golden), Ok(watching));
     let mut state = filled_by(&[]);
     super::transactions::apply(&mut state, batch);
     let content = "08000000000000000100000000000000020000000000000001000100003fff00000000000000000000000000\

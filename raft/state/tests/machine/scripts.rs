@@ -39,20 +39,22 @@ use steadfast_codec::types::{
 };
 use steadfast_state::commands::zset::Scored;
 use steadfast_state::commands::{self, Operation};
-use steadfast_state::entry::call::{Batch, Call, Output};
-use steadfast_state::entry::increment::{Counted, Increment, TtlPolicy};
+use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::increment::{Increment, IncrementResult, TtlPolicy};
 use steadfast_state::entry::membership::{Decision, MembershipChange, Request};
 use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
-use steadfast_state::entry::transaction::{
-    Aborted, Check, FoundItem, Step, StepResult, Test, Transacted, Transaction,
+use steadfast_state::entry::reply::{CommandResult, KeyResult, Reply, VersionedValue, WriteResult};
+use steadfast_state::entry::request::{
+    BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
 };
-use steadfast_state::entry::{Command, CommandResult, Condition, Entry, Reply};
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::keyspace::collection::{Collection, Content};
 use steadfast_state::keyspace::map::Pair;
 use steadfast_state::keyspace::sequence::Item;
 use steadfast_state::machine::meta::{Meta, NodePhase, NodeRecord, OperationRecord};
 use steadfast_state::machine::{NotOwner, State, Stored};
 
+use crate::codec::any::single;
 use crate::codec::{key, slots, value};
 
 macro_rules! scripts {
@@ -174,14 +176,19 @@ impl Scripted {
 
     fn apply(&mut self, entry: &Entry) -> String {
         if !entry.commands.iter().any(Command::has_scripts) {
-            return self.state.apply(entry).replies.iter().map(show_reply).collect();
+            let replies = self.state.apply(entry).replies;
+            return replies
+                .iter()
+                .zip(&entry.commands)
+                .map(|(it, of)| show_reply(it, of))
+                .collect();
         }
         let effects = self.state.clone().run_scripts(entry.clone(), &mut steadfast_lua::run);
         let replies = self.state.apply(&effects.entry).replies.into_iter();
         let replies = replies.zip(effects.script_replies);
-        replies
-            .map(|(it, of_script)| show_reply(&of_script.map_or(it.clone(), |of| of.check(&it))))
-            .collect()
+        let replies =
+            replies.map(|(it, of_script)| of_script.map_or(it.clone(), |of| of.check(&it)));
+        replies.zip(&entry.commands).map(|(it, of)| show_reply(&it, of)).collect()
     }
 
     fn call(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
@@ -196,9 +203,10 @@ impl Scripted {
             return Ok(format!("refused: {failure}"));
         }
         if spec.writes() {
-            let (output_bytes_max, visits_max, calls) = (64, 16, vec![call]);
-            let batch = Batch { output_bytes_max, visits_max, calls, ..Batch::default() };
-            return self.add(Command::Run(Box::new(batch)), args);
+            let options =
+                BatchOptions { output_bytes_max: 64, visits_max: 16, ..Default::default() };
+            return self
+                .add(Command::Write(WriteRequest::batch(Vec::new(), [call], options)), args);
         }
         let now = args.take_key("at").map_or(Ok(self.state.now().0), str::parse)?;
         Ok(
@@ -251,21 +259,23 @@ fn parse(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, Box<dyn
         return Ok(Command::Meta(parse_membership(name, args)?));
     }
     if name == "txn" {
-        return Ok(Command::Transact(Box::new(transaction_of(args)?)));
+        return Ok(Command::Write(transaction_of(args)?));
     }
     if name == "incr" {
         let increment = Box::new(parse_increment(args)?);
-        return Ok(Command::Increment { increment, condition: condition(args)? });
+        return Ok(single(KeyCommand::Increment(increment), condition(args)?));
     }
     let mut next = |what: &str| args.next_pos().ok_or_else(|| format!("{what} is missing"));
     Ok(match name {
-        "put" => Command::Put {
-            key: key(next("key")?),
-            value: value(next("value")?),
-            ttl: args.take_key("ttl").map(str::parse).transpose()?.map(TtlMs),
-            condition: condition(args)?,
-        },
-        "delete" => Command::Delete { key: key(next("key")?), condition: condition(args)? },
+        "put" => single(
+            KeyCommand::Put {
+                key: key(next("key")?),
+                value: value(next("value")?),
+                ttl: args.take_key("ttl").map(str::parse).transpose()?.map(TtlMs),
+            },
+            condition(args)?,
+        ),
+        "delete" => single(KeyCommand::Delete(key(next("key")?)), condition(args)?),
         "own" => Command::Own {
             slots: match next("slots")? {
                 "all" => slots(&[(0, Slot::COUNT - 1)]),
@@ -362,9 +372,9 @@ fn parse_increment(args: &mut ArgumentConsumer<'_>) -> Result<Increment, Box<dyn
     Ok(Increment { key, by, initial, min, max, life })
 }
 
-fn transaction_of(args: &mut ArgumentConsumer<'_>) -> Result<Transaction, Box<dyn Error>> {
+fn transaction_of(args: &mut ArgumentConsumer<'_>) -> Result<WriteRequest, Box<dyn Error>> {
     let found_bytes_max = args.take_key("found_bytes_max").map_or(Ok(u32::MAX), str::parse)?;
-    let mut transaction = Transaction { found_bytes_max, ..Transaction::default() };
+    let (mut conditions, mut then, mut otherwise) = (Vec::new(), Vec::new(), Vec::new());
     let mut section = "";
     while let Some(word) = args.next_pos() {
         if ["if", "then", "else"].contains(&word) {
@@ -373,48 +383,56 @@ fn transaction_of(args: &mut ArgumentConsumer<'_>) -> Result<Transaction, Box<dy
         }
         let mut next = || args.next_pos().ok_or_else(|| format!("{word} lacks something"));
         if section == "if" {
-            let test = match next()? {
-                "absent" => Test::Absent,
-                "present" => Test::Present,
+            let predicate = match next()? {
+                "absent" => Predicate::Absent,
+                "present" => Predicate::Present,
                 other => match other.strip_prefix('=') {
-                    Some(text) => Test::ValueIs(value(text)),
-                    None => Test::RevisionIs(Revision(other.parse()?)),
+                    Some(text) => Predicate::ValueIs(value(text)),
+                    None => Predicate::RevisionIs(Revision(other.parse()?)),
                 },
             };
-            transaction.checks.push(Check { key: key(word), test });
+            conditions.push(Condition { key: key(word), predicate });
             continue;
         }
         let key = key(next()?);
         let step = match word {
-            "get" => Step::Get { key },
-            "put" => Step::Put { key, value: value(next()?), ttl: None },
-            "delete" => Step::Delete { key },
+            "get" => KeyCommand::Get(key),
+            "put" => KeyCommand::Put { key, value: value(next()?), ttl: None },
+            "delete" => KeyCommand::Delete(key),
             "incr" => {
                 let (by, life) = (next()?.parse()?, TtlPolicy::Kept);
-                Step::Increment(Increment { key, by, initial: 0, min: Some(0), max: None, life })
+                KeyCommand::Increment(Box::new(Increment {
+                    key,
+                    by,
+                    initial: 0,
+                    min: Some(0),
+                    max: None,
+                    life,
+                }))
             }
             other => return Err(format!("unknown step {other}").into()),
         };
         match section {
-            "then" => transaction.then.push(step),
-            "else" => transaction.otherwise.push(step),
+            "then" => then.push(step),
+            "else" => otherwise.push(step),
             _ => return Err("then or else is missing".into()),
         }
     }
-    Ok(transaction)
+    Ok(WriteRequest::transaction(conditions, then, otherwise, found_bytes_max))
 }
 
-fn show_step(result: &StepResult) -> String {
+fn show_step(result: &KeyResult) -> String {
     match result {
-        StepResult::FoundItem(None) => "none".into(),
-        StepResult::FoundItem(Some(FoundItem { value, revision, deadline })) => {
+        KeyResult::Found(None) => "none".into(),
+        KeyResult::Found(Some(VersionedValue { value, revision, deadline })) => {
             format!("{value:?} @{revision}{}", show_until(*deadline))
         }
-        StepResult::Stored { created: true, .. } => "created".into(),
-        StepResult::Stored { created: false, .. } => "replaced".into(),
-        StepResult::Deleted { existed: true } => "deleted".into(),
-        StepResult::Deleted { existed: false } => "nothing to delete".into(),
-        StepResult::Counted(counted) => format!("counted {}", counted.value),
+        KeyResult::Stored { created: true, .. } => "created".into(),
+        KeyResult::Stored { created: false, .. } => "replaced".into(),
+        KeyResult::Deleted { existed: true } => "deleted".into(),
+        KeyResult::Deleted { existed: false } => "nothing to delete".into(),
+        KeyResult::Incremented(counted) => format!("counted {}", counted.value),
+        KeyResult::Output(output) => show_output(output),
     }
 }
 
@@ -447,12 +465,12 @@ fn range(text: &str) -> Result<(u16, u16), Box<dyn Error>> {
     Ok((first.parse()?, last.parse()?))
 }
 
-fn condition(args: &mut ArgumentConsumer<'_>) -> Result<Condition, Box<dyn Error>> {
+fn condition(args: &mut ArgumentConsumer<'_>) -> Result<Option<Predicate>, Box<dyn Error>> {
     Ok(match args.take_key("if") {
-        None => Condition::Always,
-        Some("absent") => Condition::Absent,
-        Some("present") => Condition::Present,
-        Some(revision) => Condition::RevisionIs(Revision(revision.parse()?)),
+        None => None,
+        Some("absent") => Some(Predicate::Absent),
+        Some("present") => Some(Predicate::Present),
+        Some(revision) => Some(Predicate::RevisionIs(Revision(revision.parse()?))),
     })
 }
 
@@ -487,44 +505,53 @@ fn show_until(deadline: Option<LogTime>) -> String {
     deadline.map(|deadline| format!(" until {deadline}")).unwrap_or_default()
 }
 
-fn show_reply(reply: &Reply) -> String {
+fn show_reply(reply: &Reply, command: &Command) -> String {
     let Reply { result, applied, log_time } = reply;
     let result = match result {
-        CommandResult::Stored { created, deadline } => {
-            let what = if *created { "created" } else { "replaced" };
-            format!("{what}{}", show_until(*deadline))
+        CommandResult::Write(result) => {
+            show_result(result, &command.request().expect("a write").mode)
         }
-        CommandResult::Deleted { existed: true } => "deleted".into(),
-        CommandResult::Deleted { existed: false } => "nothing to delete".into(),
-        CommandResult::ConditionFailed { current: Some(revision) } => {
-            format!("refused, the key is @{revision}")
-        }
-        CommandResult::ConditionFailed { current: None } => "refused, no such key".into(),
         CommandResult::WrongShard { epoch } => format!("wrong shard, epoch={epoch}"),
         CommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
         CommandResult::OverLimit(violation) => format!("refused: {violation}"),
         CommandResult::Meta { version, changed: true } => format!("changed, version={version}"),
         CommandResult::Meta { version, changed: false } => format!("void, version={version}"),
-        CommandResult::Counted(Counted { value, created, deadline }) => {
-            let what = if *created { "created" } else { "counted" };
-            format!("{what} {value}{}", show_until(*deadline))
-        }
-        CommandResult::Uncounted(uncounted) => format!("not counted: {uncounted}"),
-        CommandResult::Transacted(transacted) => {
-            let Transacted { succeeded, changed, results } = &**transacted;
-            let taken = if *succeeded { "then" } else { "else" };
-            let changed = if *changed { ", changed" } else { "" };
-            let results: Vec<_> = results.iter().map(show_step).collect();
-            format!("{taken}{changed} [{}]", results.join(", "))
-        }
-        CommandResult::Outputs(None) => "nothing was done".into(),
-        CommandResult::Outputs(Some(outputs)) => outputs.iter().map(show_output).collect(),
-        CommandResult::Aborted(Aborted { succeeded, step, why }) => {
-            let taken = if *succeeded { "then" } else { "else" };
-            format!("aborted at {taken}[{step}]: {why}")
-        }
     };
     format!("{result} (applied={applied} now={log_time})\n")
+}
+
+fn show_result(result: &WriteResult, mode: &RequestMode) -> String {
+    let list = |succeeded: &bool| if *succeeded { "then" } else { "else" };
+    match (result, mode) {
+        (WriteResult::ConditionFailed { current: Some(revision) }, _) => {
+            format!("refused, the key is @{revision}")
+        }
+        (WriteResult::ConditionFailed { current: None }, _) => "refused, no such key".into(),
+        (WriteResult::Aborted { reason, .. }, RequestMode::Single) => {
+            format!("not counted: {reason}")
+        }
+        (WriteResult::Aborted { succeeded, index, reason }, _) => {
+            format!("aborted at {}[{index}]: {reason}", list(succeeded))
+        }
+        (
+            WriteResult::Executed { succeeded, changed, results },
+            RequestMode::Transaction { .. },
+        ) => {
+            let changed = if *changed { ", changed" } else { "" };
+            let results: Vec<_> = results.iter().map(show_step).collect();
+            format!("{}{changed} [{}]", list(succeeded), results.join(", "))
+        }
+        (WriteResult::Executed { results, .. }, _) => match &results[..] {
+            [stored @ KeyResult::Stored { deadline, .. }] => {
+                show_step(stored) + &show_until(*deadline)
+            }
+            [KeyResult::Incremented(IncrementResult { value, created, deadline })] => {
+                let what = if *created { "created" } else { "counted" };
+                format!("{what} {value}{}", show_until(*deadline))
+            }
+            _ => results.iter().map(show_step).collect(),
+        },
+    }
 }
 
 fn bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<Bootstrap, Box<dyn Error>> {

@@ -2,39 +2,56 @@
 
 use steadfast_codec::types::{Key, LogTime, Release, Revision};
 use steadfast_state::commands::limit;
-use steadfast_state::entry::call::{Batch, Call, Output};
-use steadfast_state::entry::{Command, CommandResult, Entry};
+use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::reply::CommandResult;
+use steadfast_state::entry::request::{
+    BatchOptions, Condition, KeyCommand, Predicate, WriteRequest,
+};
+use steadfast_state::entry::{Command, Entry};
 use steadfast_state::machine::{Applied, State, Stored};
 
 use super::operations::{fill, filled_by, rebuilt};
 
 /// Returns a batch of 0.3 with small limits. Commands are separated by `|`.
-pub(super) fn batch(commands: &str) -> Batch {
-    let calls = commands.split(" | ").map(|command| fill(command, "_")).collect();
-    let (output_bytes_max, visits_max) = (200, 10);
-    Batch { release: Release::V0_3, output_bytes_max, visits_max, calls, ..Batch::default() }
+pub(super) fn batch(commands: &str) -> WriteRequest {
+    let calls = commands.split(" | ").map(|command| fill(command, "_"));
+    let (release, output_bytes_max, visits_max) = (Release::V0_3, 200, 10);
+    let options = BatchOptions { release, output_bytes_max, visits_max, ..Default::default() };
+    WriteRequest::batch(Vec::new(), calls, options)
 }
 
-pub(super) fn entry(state: &State, batch: Batch) -> Entry {
-    let commands = vec![Command::Run(batch.into())];
+pub(super) fn with_options(
+    mut batch: WriteRequest,
+    change: impl FnOnce(&mut BatchOptions),
+) -> WriteRequest {
+    change(batch.batch_options_mut().expect("it is a batch"));
+    batch
+}
+
+fn transaction(batch: WriteRequest) -> WriteRequest {
+    with_options(batch, |options| options.is_transaction = true)
+}
+
+pub(super) fn entry(state: &State, batch: WriteRequest) -> Entry {
+    let commands = vec![Command::Write(batch)];
     Entry { stamp: state.now(), expired_max: 0, eviction: None, commands }
 }
 
 /// Applies a batch as a leader does, and returns its replies and changes.
-pub(super) fn apply(state: &mut State, batch: Batch) -> (Option<Vec<Output>>, Applied) {
+pub(super) fn apply(state: &mut State, batch: WriteRequest) -> (Option<Vec<Output>>, Applied) {
     let effects = state.clone().run_scripts(entry(state, batch), &mut steadfast_lua::run);
     let applied = state.apply(&effects.entry);
     let mut reply = applied.replies[0].clone();
     if let Some(of_script) = effects.script_replies[0].clone() {
         reply = of_script.check(&reply);
     }
-    let CommandResult::Outputs(outputs) = reply.result else { panic!("{reply:?}") };
-    (outputs, applied)
+    let CommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
+    (result.into_outputs(), applied)
 }
 
-fn script(text: &str) -> Call {
+fn script(text: &str) -> KeyCommand {
     let Call { operation, .. } = fill("EVAL", "");
-    Call { operation, words: vec![text.to_owned().into(), "0".into()] }
+    KeyCommand::Call(Call { operation, words: vec![text.to_owned().into(), "0".into()] })
 }
 
 /// Returns a state in which each command of [`OVER_LIMITS`] exceeds one.
@@ -63,9 +80,9 @@ fn a_limit_undoes_its_whole_transaction() {
     {
         for has_script in [false, true] {
             let mut batch = batch(&format!("DEL kept | SET new 1 | {command} | DEL list"));
-            batch.calls.extend(has_script.then(|| script("return 1")));
+            batch.commands.extend(has_script.then(|| script("return 1")));
             let mut state = before.clone();
-            let (outputs, applied) = apply(&mut state, Batch { is_transaction: true, ..batch });
+            let (outputs, applied) = apply(&mut state, transaction(batch));
             assert!(limit::aborted(&outputs.unwrap()).is_some(), "{command}");
             assert!(state == before && applied.changes.events.is_empty(), "{command}");
         }
@@ -73,9 +90,21 @@ fn a_limit_undoes_its_whole_transaction() {
 }
 
 #[test]
+fn a_write_whose_reply_does_not_fit_is_undone() {
+    let before = crowded();
+    for command in ["GETDEL kept", "LPOP list", "INCR new", "DELPREFIX k 9", "DELPREFIX l 1 ALL"] {
+        let mut state = before.clone();
+        let (outputs, applied) =
+            apply(&mut state, with_options(batch(command), |it| it.output_bytes_max = 5));
+        assert!(limit::exceeded(&outputs.unwrap()[0]).is_some(), "{command}");
+        assert!(state == before && applied.changes.events.is_empty(), "{command}");
+    }
+}
+
+#[test]
 fn errors_that_redis_has_too_let_a_transaction_go_on() {
     let mut state = crowded();
-    let batch = Batch { is_transaction: true, ..batch("DEL kept | SETBIT b x 1 | DEL list") };
+    let batch = transaction(batch("DEL kept | SETBIT b x 1 | DEL list"));
     let outputs = apply(&mut state, batch).0.unwrap();
     assert!(matches!(outputs[..], [Output::Integer(1), Output::Failed(_), Output::Integer(1)]));
 }
@@ -87,9 +116,9 @@ fn a_script_that_exceeds_a_limit_undoes_its_transaction() {
         ["return ('x'):rep(2e9)", "return ('x'):rep(300)", "redis.call('lpos', 'list', 'last')"]
     {
         let mut batch = batch("DEL kept | DEL list");
-        batch.calls.insert(1, script(text));
+        batch.commands.insert(1, script(text));
         let mut state = before.clone();
-        let (outputs, _) = apply(&mut state, Batch { is_transaction: true, ..batch });
+        let (outputs, _) = apply(&mut state, transaction(batch));
         assert!(limit::aborted(&outputs.unwrap()).is_some() && state == before, "{text}");
     }
 }
@@ -116,8 +145,8 @@ fn no_script_catches_a_limit() {
     for caught in calls.chain(others.map(String::from)) {
         let text = format!("redis.call('del', 'kept') {caught} return redis.call('del', 'list')");
         let mut state = before.clone();
-        let (outputs, _) =
-            apply(&mut state, Batch { calls: vec![script(&text)], ..batch("GET a") });
+        let commands = vec![script(&text)].into();
+        let (outputs, _) = apply(&mut state, WriteRequest { commands, ..batch("GET a") });
         let output = &outputs.unwrap()[0];
         assert!(limit::exceeded(output).is_some() && state == before, "{caught}: {output:?}");
     }
@@ -129,13 +158,14 @@ fn runs(before: &str, between: &str, expired_max: u32) -> bool {
     apply(&mut state, batch(before));
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
     let revision = state.get(&key).unwrap().map_or(Revision(0), Stored::revision);
-    let (watched, watched_since) = (vec![(key, revision)], vec![state.applied()]);
+    let predicate = Predicate::Unchanged { revision, since: Some(state.applied()) };
+    let conditions = vec![Condition { key, predicate }];
     apply(&mut state, batch(between));
     let stamp = LogTime(state.now().0 + 100);
     state.apply(&Entry { stamp, expired_max, eviction: None, commands: Vec::new() });
     let mut restored = rebuilt(&state);
     assert_eq!(restored, state);
-    apply(&mut restored, Batch { watched, watched_since, ..batch("SET k 2") }).0.is_some()
+    apply(&mut restored, WriteRequest { conditions, ..batch("SET k 2") }).0.is_some()
 }
 
 #[test]

@@ -15,6 +15,7 @@ use steadfast_raft::node::api::{Kind, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::float;
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::request::{BatchOptions, Condition, Predicate, WriteRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
@@ -385,6 +386,12 @@ pub(super) async fn store(
     let Destination { key, more, if_absent, expiry } = place;
     let word = || Bytes::copy_from_slice(key.as_bytes());
     let parse = |name: &[u8], words| node.parse(name, words).expect("these words are its own");
+    // Revision 0 stands for a missing key.
+    let batch = |revision: Option<Revision>, calls: Vec<Call>| {
+        let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });
+        let condition = predicate.map(|predicate| Condition { key: key.clone(), predicate });
+        WriteRequest::batch(Vec::from_iter(condition), calls, BatchOptions::default())
+    };
     let mut in_part = more;
     // All earlier fields of a hash may have expired, while later ones live.
     let may_be_empty =
@@ -399,18 +406,19 @@ pub(super) async fn store(
             let mut calls = vec![parse(first, vec![word()]), call.clone()];
             // Set each time: if the key expires midway, the rest must not live forever.
             calls.extend(ttl.map(|ttl| parse(b"PEXPIRE", vec![word(), ttl.0.to_string().into()])));
-            let watched = (if_absent && !in_part).then(|| (key.clone(), Revision(0)));
-            let error = match node.run_if(watched.into_iter().collect(), calls, deadline).await {
+            let request = batch((if_absent && !in_part).then_some(Revision(0)), calls);
+            let error = match node.write(request, deadline).await {
                 Ok(done) => {
-                    let Some(outputs) = done.outputs else { return Ok(LineResult::Kept) };
+                    let Some(outputs) = done.body.into_outputs() else {
+                        return Ok(LineResult::Kept);
+                    };
                     check_outputs(&outputs)?;
                     if in_part && !may_be_empty && outputs[0] == Output::Integer(0) {
                         // It expired, or was evicted or deleted: the later items must not look like
                         // the whole collection.
-                        let unchanged = vec![(key.clone(), done.facts.applied)];
-                        let removed = node
-                            .run_if(unchanged, vec![parse(b"DEL", vec![word()])], deadline)
-                            .await;
+                        let delete = vec![parse(b"DEL", vec![word()])];
+                        let delete = batch(Some(done.header.applied), delete);
+                        let removed = node.write(delete, deadline).await;
                         return removed
                             .map(|_| LineResult::Expired)
                             .map_err(|error| StoreError::by(&error, node, true));

@@ -17,9 +17,10 @@ use steadfast_cli::api::bulk::{End, ImportAnswer, NDJSON};
 use steadfast_cli::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, NodeId};
-use steadfast_raft::node::api::{Refusal, RequestError, WriteResult};
+use steadfast_raft::node::api::{Refusal, RequestError};
 use steadfast_raft::service::Node;
-use steadfast_state::entry::{Command, Condition};
+use steadfast_state::entry::reply::WriteResult;
+use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -449,14 +450,15 @@ async fn store(
             return lines::store(node, place, items, deadline).await;
         }
     };
-    let condition = if if_absent { Condition::Absent } else { Condition::Always };
     loop {
         // Checked on each attempt: a key that expired meanwhile must not come back.
         let Ok(ttl) = expiry.ttl(node.wall_ms()) else { return Ok(LineResult::Expired) };
         let (key, value) = (key.clone(), value.clone());
-        let error = match node.write(Command::Put { key, value, ttl, condition }, deadline).await {
+        let put = KeyCommand::Put { key, value, ttl };
+        let put = WriteRequest::single(put, if_absent.then_some(Predicate::Absent));
+        let error = match node.write(put, deadline).await {
             Ok(written) => {
-                let kept = matches!(written.result, WriteResult::ConditionFailed { .. });
+                let kept = matches!(written.body, WriteResult::ConditionFailed { .. });
                 return Ok(if kept { LineResult::Kept } else { LineResult::Stored });
             }
             Err(error) => error,

@@ -1,22 +1,12 @@
 //! Deleting keys, by name or by prefix.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Release};
+use steadfast_codec::types::Release;
 
 use crate::commands::args::SYNTAX_ERROR;
-use crate::commands::{Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run, fit};
 use crate::entry::call::Output;
-use crate::entry::{CommandResult, Condition};
-use crate::keyspace::Edit;
 use crate::permissions::Category;
-
-/// Removes a key.
-pub fn delete(edit: &mut Edit<'_>, key: &Key, condition: Condition) -> CommandResult {
-    match edit.check(key, condition) {
-        Ok(()) => CommandResult::Deleted { existed: edit.remove(key) },
-        Err(current) => CommandResult::ConditionFailed { current },
-    }
-}
 
 /// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
 /// during an upgrade from 0.2, the call is repeated until none is left.
@@ -38,6 +28,8 @@ pub const DELPREFIX: Operation = Operation {
             Some(_) => return Err(SYNTAX_ERROR),
         };
         Ok(Box::new(move |edit| {
+            // It declares no keys, so it could not be undone for the size of its reply.
+            fit(Output::List(vec![Output::Integer(0); 2]), edit.room().bytes())?;
             let (keys, more) = edit.keys(&prefix, count, limits::SCAN_VISITS_MAX);
             let (deleted, more) = if more && takes_all {
                 (edit.remove_prefix(&prefix), false)

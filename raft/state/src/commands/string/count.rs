@@ -2,11 +2,13 @@
 
 use steadfast_codec::types::Key;
 
+use super::increment::increment;
 use super::replace;
-use crate::commands::args::{NOT_AN_INTEGER, integer};
+use crate::commands::args::NOT_AN_INTEGER;
 use crate::commands::number::{long_float, sum};
 use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::entry::increment::{Increment, IncrementError, TtlPolicy};
 use crate::keyspace::stored::Plain;
 use crate::permissions::Category;
 
@@ -73,13 +75,13 @@ pub const INCRBYFLOAT: Operation = Operation {
 };
 
 fn add(key: Key, by: i64) -> Write {
-    Box::new(move |edit| {
-        let before = match edit.string(&key)? {
-            None => 0,
-            Some(stored) => integer(stored.value_bytes()).ok_or(NOT_AN_INTEGER)?,
-        };
-        let sum = before.checked_add(by).ok_or("increment or decrement would overflow")?;
-        replace(edit, &key, sum.to_string().into_bytes())?;
-        Ok(Output::Integer(sum))
+    let asked = Increment { key, by, initial: 0, min: None, max: None, life: TtlPolicy::Kept };
+    Box::new(move |edit| match increment(edit, &asked) {
+        Ok(sum) => Ok(Output::Integer(sum.value)),
+        // Redis tells a key of another type from a string that is no number.
+        Err(IncrementError::NotANumber) => edit.string(&asked.key).and(Err(NOT_AN_INTEGER)),
+        Err(IncrementError::Overflow { .. } | IncrementError::PastBound { .. }) => {
+            Err("increment or decrement would overflow".into())
+        }
     })
 }

@@ -22,8 +22,9 @@ pub const DELIFEQ: Operation = Operation {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::{self, Operation, WRONG_TYPE};
-    use crate::entry::call::{Batch, Call, Output};
+    use crate::commands::context::CallContext;
+    use crate::commands::{Operation, WRONG_TYPE, run_call};
+    use crate::entry::call::{Call, Output};
     use crate::keyspace::{Changes, Keyspace};
 
     #[test]
@@ -41,10 +42,10 @@ mod tests {
         ] {
             let mut words = command.split(' ');
             let (operation, _) = Operation::named(words.next().unwrap().as_bytes()).unwrap();
-            let calls = vec![Call { operation, words: words.map(Into::into).collect() }];
-            let batch = Batch { output_bytes_max: 64, visits_max: 16, calls, ..Batch::default() };
-            let outputs = commands::run(&batch, &mut keyspace, &mut Changes::default());
-            assert_eq!(outputs, Some(vec![expected]), "{command}");
+            let call = Call { operation, words: words.map(Into::into).collect() };
+            let context = CallContext::outside(0);
+            let output = run_call(&call, &mut keyspace, &mut Changes::default(), context);
+            assert_eq!(output, expected, "{command}");
         }
     }
 }

@@ -11,7 +11,6 @@ pub mod getex;
 pub mod hyperloglog;
 pub mod increment;
 pub mod lcs;
-pub mod put;
 pub mod set;
 
 use steadfast_codec::limits;

@@ -19,12 +19,12 @@ pub(crate) fn any_value() -> impl Strategy<Value = Value> {
 /// Any condition; the revisions come from `revisions`.
 pub(crate) fn any_condition(
     revisions: impl Strategy<Value = u64>,
-) -> impl Strategy<Value = Condition> {
+) -> impl Strategy<Value = Option<Predicate>> {
     prop_oneof![
-        6 => Just(Condition::Always),
-        1 => Just(Condition::Absent),
-        1 => Just(Condition::Present),
-        2 => revisions.prop_map(|revision| Condition::RevisionIs(Revision(revision))),
+        6 => Just(None),
+        1 => Just(Some(Predicate::Absent)),
+        1 => Just(Some(Predicate::Present)),
+        2 => revisions.prop_map(|revision| Some(Predicate::RevisionIs(Revision(revision)))),
     ]
 }
 
@@ -51,32 +51,32 @@ pub(crate) fn any_transaction(
     keys: BoxedStrategy<Key>,
     ttl_ms_max: u64,
     revisions: impl Strategy<Value = u64>,
-) -> impl Strategy<Value = Transaction> {
+) -> impl Strategy<Value = WriteRequest> {
     let ttls = 1..=ttl_ms_max;
     let test = prop_oneof![
-        1 => Just(Test::Absent),
-        3 => Just(Test::Present),
-        1 => revisions.prop_map(|revision| Test::RevisionIs(Revision(revision))),
-        1 => any_value().prop_map(Test::ValueIs),
+        1 => Just(Predicate::Absent),
+        3 => Just(Predicate::Present),
+        1 => revisions.prop_map(|revision| Predicate::RevisionIs(Revision(revision))),
+        1 => any_value().prop_map(Predicate::ValueIs),
     ];
-    let check = (keys.clone(), test).prop_map(|(key, test)| Check { key, test });
+    let check = (keys.clone(), test).prop_map(|(key, predicate)| Condition { key, predicate });
     let ttl = proptest::option::of(ttls.clone().prop_map(TtlMs));
     let value = prop_oneof![any_value(), (-9..9_i64).prop_map(|it| value(&it.to_string()))];
     let step = prop_oneof![
-        3 => keys.clone().prop_map(|key| Step::Get { key }),
-        3 => (keys.clone(), value, ttl).prop_map(|(key, value, ttl)| Step::Put { key, value, ttl }),
-        2 => keys.clone().prop_map(|key| Step::Delete { key }),
-        2 => any_increment(keys.clone(), ttls).prop_map(Step::Increment),
+        3 => keys.clone().prop_map(KeyCommand::Get),
+        3 => (keys.clone(), value, ttl).prop_map(|(key, value, ttl)| KeyCommand::Put { key, value, ttl }),
+        2 => keys.clone().prop_map(KeyCommand::Delete),
+        2 => any_increment(keys.clone(), ttls).prop_map(|it| KeyCommand::Increment(it.into())),
     ];
     let step = step.boxed();
-    let some = keys.prop_map(|key| Check { key, test: Test::Present });
+    let some = keys.prop_map(|key| Condition { key, predicate: Predicate::Present });
     let found_bytes_max = prop_oneof![Just(u32::MAX), 0..20_u32];
     (vec(check, 0..3), vec(step.clone(), 0..5), vec(step, 0..5), found_bytes_max, some).prop_map(
         |(mut checks, then, otherwise, found_bytes_max, some)| {
             if checks.is_empty() && then.is_empty() && otherwise.is_empty() {
                 checks.push(some);
             }
-            Transaction { checks, then, otherwise, found_bytes_max }
+            WriteRequest::transaction(checks, then, otherwise, found_bytes_max)
         },
     )
 }
@@ -185,59 +185,60 @@ pub(crate) fn any_fixed_meta_command() -> impl Strategy<Value = MetaCommand> {
     ]
 }
 
+/// Returns a single command with its condition.
+pub(crate) fn single(command: KeyCommand, predicate: Option<Predicate>) -> Command {
+    Command::Write(WriteRequest::single(command, predicate))
+}
+
 pub(super) fn any_command() -> impl Strategy<Value = Command> {
     let ttl = proptest::option::of((1..=limits::TTL_MS_MAX).prop_map(TtlMs));
     prop_oneof![
         (any_key(), any_value(), ttl, any_condition(any::<u64>()))
-            .prop_map(|(key, value, ttl, condition)| Command::Put { key, value, ttl, condition }),
+            .prop_map(|(key, value, ttl, test)| single(KeyCommand::Put { key, value, ttl }, test)),
         (any_key(), any_condition(any::<u64>()))
-            .prop_map(|(key, condition)| Command::Delete { key, condition }),
+            .prop_map(|(key, test)| single(KeyCommand::Delete(key), test)),
         (any_slots(), any::<u64>())
             .prop_map(|(slots, epoch)| Command::Own { slots, epoch: Epoch(epoch) }),
         any_meta_command().prop_map(Command::Meta),
-        (any_increment(any_key(), 1..=limits::TTL_MS_MAX), any_condition(any::<u64>())).prop_map(
-            |(increment, condition)| Command::Increment {
-                increment: Box::new(increment),
-                condition
-            }
-        ),
+        (any_increment(any_key(), 1..=limits::TTL_MS_MAX), any_condition(any::<u64>()))
+            .prop_map(|(increment, test)| single(KeyCommand::Increment(increment.into()), test)),
         any_transaction(
             "[a-z]{0,3}".prop_map(|name| key(&format!("{{t}}{name}"))).boxed(),
             limits::TTL_MS_MAX,
             any::<u64>()
         )
-        .prop_map(|transaction| Command::Transact(Box::new(transaction))),
+        .prop_map(Command::Write),
     ]
 }
 
-pub(super) fn any_step_result() -> impl Strategy<Value = StepResult> {
+pub(super) fn any_step_result() -> impl Strategy<Value = KeyResult> {
     let deadline = || any::<Option<u64>>().prop_map(|deadline| deadline.map(LogTime));
     let got = (any_value(), any::<u64>(), deadline());
     let got = got.prop_map(|(value, revision, deadline)| {
         let revision = Revision(revision);
-        StepResult::FoundItem(Some(FoundItem { value, revision, deadline }))
+        KeyResult::Found(Some(VersionedValue { value, revision, deadline }))
     });
     prop_oneof![
-        Just(StepResult::FoundItem(None)),
+        Just(KeyResult::Found(None)),
         got,
         (any::<bool>(), deadline())
-            .prop_map(|(created, deadline)| StepResult::Stored { created, deadline }),
-        any::<bool>().prop_map(|existed| StepResult::Deleted { existed }),
-        any_counted().prop_map(StepResult::Counted),
+            .prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
+        any::<bool>().prop_map(|existed| KeyResult::Deleted { existed }),
+        any_counted().prop_map(KeyResult::Incremented),
     ]
 }
 
-pub(super) fn any_uncounted() -> impl Strategy<Value = Uncounted> {
+pub(super) fn any_uncounted() -> impl Strategy<Value = IncrementError> {
     prop_oneof![
-        Just(Uncounted::NotANumber),
-        any::<i64>().prop_map(|current| Uncounted::PastBound { current }),
-        any::<i64>().prop_map(|current| Uncounted::Overflow { current }),
+        Just(IncrementError::NotANumber),
+        any::<i64>().prop_map(|current| IncrementError::PastBound { current }),
+        any::<i64>().prop_map(|current| IncrementError::Overflow { current }),
     ]
 }
 
-pub(super) fn any_counted() -> impl Strategy<Value = Counted> {
+pub(super) fn any_counted() -> impl Strategy<Value = IncrementResult> {
     (any::<i64>(), any::<bool>(), any::<Option<u64>>()).prop_map(|(value, created, deadline)| {
-        Counted { value, created, deadline: deadline.map(LogTime) }
+        IncrementResult { value, created, deadline: deadline.map(LogTime) }
     })
 }
 
@@ -267,37 +268,35 @@ pub(super) fn any_entry() -> impl Strategy<Value = Entry> {
     )
 }
 
-pub(super) fn any_reply() -> impl Strategy<Value = Reply> {
-    let result = prop_oneof![
-        (any::<bool>(), any::<Option<u64>>()).prop_map(|(created, deadline)| {
-            CommandResult::Stored { created, deadline: deadline.map(LogTime) }
-        }),
-        any::<bool>().prop_map(|existed| CommandResult::Deleted { existed }),
-        any::<Option<u64>>()
-            .prop_map(|current| CommandResult::ConditionFailed { current: current.map(Revision) }),
-        any::<u64>().prop_map(|epoch| CommandResult::WrongShard { epoch: Epoch(epoch) }),
-        any::<u64>().prop_map(|epoch| CommandResult::Owned { epoch: Epoch(epoch) }),
-        (any::<u64>(), any::<bool>()).prop_map(|(version, changed)| CommandResult::Meta {
-            version: Epoch(version),
-            changed
-        }),
-        any_counted().prop_map(CommandResult::Counted),
-        any_uncounted().prop_map(CommandResult::Uncounted),
+/// Any result of a single command or a transaction, with its mode.
+pub(super) fn any_result() -> impl Strategy<Value = (WriteResult, RequestMode)> {
+    let deadline = || proptest::option::of((NOW.0 + 1..=u64::MAX).prop_map(LogTime));
+    let ran = prop_oneof![
+        (any::<bool>(), deadline())
+            .prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
+        any::<bool>().prop_map(|existed| KeyResult::Deleted { existed }),
+        (any_counted(), deadline()).prop_map(|(sum, deadline)| KeyResult::Incremented(
+            IncrementResult { deadline, ..sum }
+        )),
+    ];
+    let single = prop_oneof![
+        3 => ran.prop_map(|result| WriteResult::executed([result])),
+        1 => any::<Option<u64>>()
+            .prop_map(|current| WriteResult::ConditionFailed { current: current.map(Revision) }),
+        1 => any_uncounted().prop_map(not_incremented),
+    ];
+    let transacted = prop_oneof![
         (any::<bool>(), any::<bool>(), vec(any_step_result(), 0..4)).prop_map(
             |(succeeded, changed, results)| {
-                CommandResult::Transacted(Box::new(Transacted { succeeded, changed, results }))
+                WriteResult::Executed { succeeded, changed, results: results.into() }
             }
         ),
         (any::<bool>(), any::<u16>(), proptest::option::of(any_uncounted())).prop_map(
-            |(succeeded, step, uncounted)| {
-                let why = uncounted.map_or(Obstacle::TooMuchFound, Obstacle::Uncounted);
-                CommandResult::Aborted(Aborted { succeeded, step, why })
+            |(succeeded, index, error)| {
+                let reason = error.map_or(AbortReason::TooMuchFound, AbortReason::Increment);
+                WriteResult::Aborted { succeeded, index, reason }
             }
         ),
     ];
-    (result, any::<u64>(), any::<u64>()).prop_map(|(result, applied, log_time)| Reply {
-        result,
-        applied: Revision(applied),
-        log_time: LogTime(log_time),
-    })
+    prop_oneof![(single, Just(RequestMode::Single)), (transacted, Just(transaction_mode()))]
 }

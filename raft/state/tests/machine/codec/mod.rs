@@ -12,15 +12,18 @@ use steadfast_codec::types::{
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::entry::codec::*;
 use steadfast_state::entry::eviction::{Eviction, Policy};
-use steadfast_state::entry::increment::{Counted, Increment, TtlPolicy, Uncounted};
+use steadfast_state::entry::increment::{Increment, IncrementError, IncrementResult, TtlPolicy};
 use steadfast_state::entry::membership::{Decision, Request};
 use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
-use steadfast_state::entry::transaction::{
-    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
+use steadfast_state::entry::reply::{
+    AbortReason, CommandResult, KeyResult, Reply, VersionedValue, WriteResult,
 };
-use steadfast_state::entry::{Command, CommandResult, Condition, Entry, Reply};
+use steadfast_state::entry::request::{
+    Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
+};
+use steadfast_state::entry::{Command, Entry};
 
-use self::any::{any_entry, any_reply};
+use self::any::{any_entry, any_result};
 
 pub(crate) mod any;
 
@@ -55,38 +58,71 @@ fn check_command(command: &Command, golden: &str) {
     assert_eq!(command_bytes(command), unhex(golden).len());
 }
 
-#[track_caller]
-fn check_reply(result: CommandResult, golden: &str) {
-    let reply = Reply { result, applied: Revision(7), log_time: LogTime(9) };
-    let golden = unhex(&format!("{golden} 0000000000000007 0000000000000009"));
+const NOW: LogTime = LogTime(9);
+
+fn result_bytes(result: &WriteResult, mode: &RequestMode) -> Bytes {
     let mut out = BytesMut::new();
-    reply.put(&mut out);
-    assert_eq!(out, golden);
-    assert_eq!(Reply::get(&mut golden.clone()), Ok(reply));
+    put_result(result, mode, (Revision(7), NOW), &mut out);
+    out.freeze()
 }
 
-fn put(ttl: Option<u64>, condition: Condition) -> Command {
-    Command::Put { key: key("k"), value: value("vw"), ttl: ttl.map(TtlMs), condition }
+/// Checks that a result survives the wire, whole or not at all.
+#[track_caller]
+pub(crate) fn check_round_trip(result: &WriteResult, mode: &RequestMode) {
+    let mut bytes = result_bytes(result, mode);
+    assert!((0..bytes.len()).all(|len| get_result(&mut bytes.slice(..len), NOW).is_err()));
+    assert_eq!(get_result(&mut bytes, NOW).as_ref(), Ok(result));
+    assert!(bytes.is_empty());
 }
 
-fn delete(condition: Condition) -> Command {
-    Command::Delete { key: key("k"), condition }
+/// Returns a reply as 0.1 and 0.2 encoded it. It never leaves a node so, but the digests of their logs are over it.
+pub(crate) fn reply_bytes(reply: &Reply, mode: &RequestMode) -> Bytes {
+    let result = match &reply.result {
+        CommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
+        CommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
+        CommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
+        CommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
+        CommandResult::Write(result) => match (mode, result.results()) {
+            (RequestMode::Single, [KeyResult::Stored { created, deadline }]) => {
+                (1_u8, created, deadline).to_bytes()
+            }
+            (RequestMode::Single, [KeyResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
+            (RequestMode::Single, [KeyResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
+            // As on the wire, but for the tag.
+            _ => {
+                let mut bytes = result_bytes(result, mode).to_vec();
+                bytes[0] += if bytes[0] == 3 { 0 } else { 3 };
+                bytes.into()
+            }
+        },
+    };
+    [result, (reply.applied, reply.log_time).to_bytes()].concat().into()
+}
+
+fn transaction_mode() -> RequestMode {
+    RequestMode::Transaction { otherwise: Vec::new(), found_bytes_max: 0 }
+}
+
+fn put(ttl: Option<u64>, predicate: Option<Predicate>) -> Command {
+    let put = KeyCommand::Put { key: key("k"), value: value("vw"), ttl: ttl.map(TtlMs) };
+    Command::Write(WriteRequest::single(put, predicate))
+}
+
+fn delete(predicate: Option<Predicate>) -> Command {
+    Command::Write(WriteRequest::single(KeyCommand::Delete(key("k")), predicate))
 }
 
 // These bytes are on users' disks. If one of them changes, add a version; never edit it.
 
 #[test]
 fn put_v1() {
-    check_command(&put(None, Condition::Always), "01 00 00 0001 6b 00000002 7677");
-    check_command(
-        &put(Some(60_000), Condition::Always),
-        "01 00 01 000000000000ea60 0001 6b 00000002 7677",
-    );
+    check_command(&put(None, None), "01 00 00 0001 6b 00000002 7677");
+    check_command(&put(Some(60_000), None), "01 00 01 000000000000ea60 0001 6b 00000002 7677");
 }
 
 #[test]
 fn delete_v1() {
-    check_command(&delete(Condition::Always), "02 00 0001 6b");
+    check_command(&delete(None), "02 00 0001 6b");
 }
 
 #[test]
@@ -101,10 +137,13 @@ fn own_v1() {
 
 #[test]
 fn conditions_v1() {
-    check_command(&delete(Condition::Absent), "02 01 0001 6b");
-    check_command(&delete(Condition::Present), "02 02 0001 6b");
-    check_command(&delete(Condition::RevisionIs(Revision(7))), "02 03 0000000000000007 0001 6b");
-    check_command(&put(None, Condition::Absent), "01 01 00 0001 6b 00000002 7677");
+    check_command(&delete(Some(Predicate::Absent)), "02 01 0001 6b");
+    check_command(&delete(Some(Predicate::Present)), "02 02 0001 6b");
+    check_command(
+        &delete(Some(Predicate::RevisionIs(Revision(7)))),
+        "02 03 0000000000000007 0001 6b",
+    );
+    check_command(&put(None, Some(Predicate::Absent)), "01 01 00 0001 6b 00000002 7677");
 }
 
 #[test]
@@ -178,9 +217,12 @@ fn membership_v1() {
 
 #[test]
 fn increment_v1() {
-    let increment = |min, max, life| Command::Increment {
-        increment: Box::new(Increment { key: key("k"), by: -2, initial: 1, min, max, life }),
-        condition: Condition::Present,
+    let increment = |min, max, life| {
+        let increment = Box::new(Increment { key: key("k"), by: -2, initial: 1, min, max, life });
+        Command::Write(WriteRequest::single(
+            KeyCommand::Increment(increment),
+            Some(Predicate::Present),
+        ))
     };
     check_command(
         &increment(None, None, TtlPolicy::Kept),
@@ -200,25 +242,25 @@ fn increment_v1() {
 
 #[test]
 fn transaction_v1() {
-    let check = |test| Check { key: key("k"), test };
+    let check = |predicate| Condition { key: key("k"), predicate };
     let increment =
         Increment { key: key("k"), by: 1, initial: 0, min: None, max: None, life: TtlPolicy::Kept };
-    let transaction = Transaction {
-        checks: vec![
-            check(Test::Absent),
-            check(Test::Present),
-            check(Test::RevisionIs(Revision(7))),
-            check(Test::ValueIs(value("v"))),
+    let transaction = WriteRequest::transaction(
+        vec![
+            check(Predicate::Absent),
+            check(Predicate::Present),
+            check(Predicate::RevisionIs(Revision(7))),
+            check(Predicate::ValueIs(value("v"))),
         ],
-        then: vec![
-            Step::Get { key: key("k") },
-            Step::Put { key: key("k"), value: value("v"), ttl: Some(TtlMs(3)) },
+        vec![
+            KeyCommand::Get(key("k")),
+            KeyCommand::Put { key: key("k"), value: value("v"), ttl: Some(TtlMs(3)) },
         ],
-        otherwise: vec![Step::Delete { key: key("k") }, Step::Increment(increment)],
-        found_bytes_max: 5,
-    };
+        vec![KeyCommand::Delete(key("k")), KeyCommand::Increment(increment.into())],
+        5,
+    );
     check_command(
-        &Command::Transact(Box::new(transaction)),
+        &Command::Write(transaction),
         "06 00000005
          0004 01 0001 6b 02 0001 6b 03 0000000000000007 0001 6b 04 00000001 76 0001 6b
          0002 01 0001 6b 02 01 0000000000000003 0001 6b 00000001 76
@@ -228,7 +270,7 @@ fn transaction_v1() {
 
 #[test]
 fn entry_v1() {
-    let commands = vec![put(None, Condition::Always), delete(Condition::Always)];
+    let commands = vec![put(None, None), delete(None)];
     let entry =
         Entry { stamp: LogTime(1_700_000_000_000), expired_max: 256, eviction: None, commands };
     let golden = unhex(
@@ -255,7 +297,7 @@ fn entry_v2() {
         reads: vec![1, 0xff],
         namespace_reads: vec![],
     };
-    let commands = vec![delete(Condition::Always)];
+    let commands = vec![delete(None)];
     let eviction = Some(eviction);
     let entry = Entry { stamp: LogTime(1), expired_max: 2, eviction, commands };
     let golden = unhex(
@@ -282,44 +324,82 @@ fn entry_v3() {
 
 #[test]
 fn replies_v1() {
+    let check = |mode: &RequestMode, result, golden: &str| {
+        let reply = Reply { result, applied: Revision(7), log_time: NOW };
+        let golden = unhex(&format!("{golden} 0000000000000007 0000000000000009"));
+        assert_eq!(reply_bytes(&reply, mode), golden);
+    };
+    let single = |result, golden| check(&RequestMode::Single, CommandResult::Write(result), golden);
+    let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(3));
-    check_reply(CommandResult::Stored { created: true, deadline: None }, "01 01 00");
-    check_reply(CommandResult::Stored { created: false, deadline }, "01 00 01 0000000000000003");
-    check_reply(CommandResult::Deleted { existed: true }, "02 01");
-    check_reply(CommandResult::Deleted { existed: false }, "02 00");
-    check_reply(CommandResult::ConditionFailed { current: None }, "03 00");
-    let current = Some(Revision(4));
-    check_reply(CommandResult::ConditionFailed { current }, "03 01 0000000000000004");
-    check_reply(CommandResult::WrongShard { epoch: Epoch(5) }, "04 0000000000000005");
-    check_reply(CommandResult::Owned { epoch: Epoch(6) }, "05 0000000000000006");
-    let changed = CommandResult::Meta { version: Epoch(6), changed: true };
-    check_reply(changed, "06 0000000000000006 01");
-    let counted = Counted { value: -2, created: true, deadline };
-    check_reply(CommandResult::Counted(counted), "07 fffffffffffffffe 01 01 0000000000000003");
-    check_reply(CommandResult::Uncounted(Uncounted::NotANumber), "08 01");
-    let current = 4;
-    let past = Uncounted::PastBound { current };
-    check_reply(CommandResult::Uncounted(past), "08 02 0000000000000004");
-    let overflow = Uncounted::Overflow { current };
-    check_reply(CommandResult::Uncounted(overflow), "08 03 0000000000000004");
-    let got = FoundItem { value: value("v"), revision: Revision(4), deadline };
+    ran(KeyResult::Stored { created: true, deadline: None }, "01 01 00");
+    ran(KeyResult::Stored { created: false, deadline }, "01 00 01 0000000000000003");
+    ran(KeyResult::Deleted { existed: true }, "02 01");
+    ran(KeyResult::Deleted { existed: false }, "02 00");
+    single(WriteResult::ConditionFailed { current: None }, "03 00");
+    single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
+    let other = |result, golden| check(&RequestMode::Single, result, golden);
+    other(CommandResult::WrongShard { epoch: Epoch(5) }, "04 0000000000000005");
+    other(CommandResult::Owned { epoch: Epoch(6) }, "05 0000000000000006");
+    other(CommandResult::Meta { version: Epoch(6), changed: true }, "06 0000000000000006 01");
+    let sum = KeyResult::Incremented(IncrementResult { value: -2, created: true, deadline });
+    ran(sum.clone(), "07 fffffffffffffffe 01 01 0000000000000003");
+    single(not_incremented(IncrementError::NotANumber), "08 01");
+    single(not_incremented(IncrementError::PastBound { current: 4 }), "08 02 0000000000000004");
+    single(not_incremented(IncrementError::Overflow { current: 4 }), "08 03 0000000000000004");
+    let got = VersionedValue { value: value("v"), revision: Revision(4), deadline };
     let results = vec![
-        StepResult::FoundItem(Some(got)),
-        StepResult::FoundItem(None),
-        StepResult::Stored { created: true, deadline: None },
-        StepResult::Deleted { existed: true },
-        StepResult::Counted(counted),
+        KeyResult::Found(Some(got)),
+        KeyResult::Found(None),
+        KeyResult::Stored { created: true, deadline: None },
+        KeyResult::Deleted { existed: true },
+        sum,
     ];
-    let transacted = Transacted { succeeded: true, changed: true, results };
-    check_reply(
-        CommandResult::Transacted(Box::new(transacted)),
+    let transacted =
+        |result, golden| check(&transaction_mode(), CommandResult::Write(result), golden);
+    transacted(
+        WriteResult::Executed { succeeded: true, changed: true, results: results.into() },
         "09 01 01 0005
          01 01 00000001 76 0000000000000004 01 0000000000000003
          01 00 02 01 00 03 01 04 fffffffffffffffe 01 01 0000000000000003",
     );
-    let aborted = |why| CommandResult::Aborted(Aborted { succeeded: false, step: 2, why });
-    check_reply(aborted(Obstacle::TooMuchFound), "0a 00 0002 02");
-    check_reply(aborted(Obstacle::Uncounted(Uncounted::NotANumber)), "0a 00 0002 01 01");
+    let aborted = |reason| WriteResult::Aborted { succeeded: false, index: 2, reason };
+    transacted(aborted(AbortReason::TooMuchFound), "0a 00 0002 02");
+    transacted(aborted(IncrementError::NotANumber.into()), "0a 00 0002 01 01");
+}
+
+fn not_incremented(error: IncrementError) -> WriteResult {
+    WriteResult::Aborted { succeeded: true, index: 0, reason: error.into() }
+}
+
+/// Released nodes send and expect these bytes.
+#[test]
+fn forwarded_results_v1() {
+    let check = |mode: &RequestMode, result, golden: &str| {
+        assert_eq!(result_bytes(&result, mode), unhex(golden));
+        check_round_trip(&result, mode);
+    };
+    let single = |result, golden| check(&RequestMode::Single, result, golden);
+    let ran = |result, golden| single(WriteResult::executed([result]), golden);
+    let deadline = Some(LogTime(NOW.0 + 3));
+    ran(KeyResult::Stored { created: true, deadline: None }, "01 01 0000000000000007 00");
+    ran(
+        KeyResult::Stored { created: false, deadline },
+        "01 00 0000000000000007 01 0000000000000003",
+    );
+    ran(KeyResult::Deleted { existed: true }, "02 01 0000000000000007");
+    single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
+    ran(
+        KeyResult::Incremented(IncrementResult { value: -2, created: true, deadline }),
+        "04 fffffffffffffffe 01 0000000000000007 01 0000000000000003",
+    );
+    single(not_incremented(IncrementError::PastBound { current: 4 }), "05 02 0000000000000004");
+    let deleted = WriteResult::executed([KeyResult::Deleted { existed: false }]);
+    check(&transaction_mode(), deleted, "06 01 00 0001 03 00");
+    check(&transaction_mode(), not_incremented(IncrementError::NotANumber), "07 01 0000 01 01");
+    let batch = RequestMode::Batch(Default::default());
+    check(&batch, WriteResult::ConditionFailed { current: None }, "08 00");
+    check(&batch, WriteResult::executed([]), "08 01 00000000");
 }
 
 #[track_caller]
@@ -345,11 +425,11 @@ fn unknown_versions_and_tags_are_refused() {
     refused("01 00 02", "flag", 2);
     refused("05 00 0001 6b 0000000000000001 0000000000000000 00 00 03", "life", 3);
     assert_eq!(
-        Reply::get(&mut unhex("0d")),
+        get_result(&mut unhex("0d"), NOW),
         Err(DecodeError::UnknownTag { what: "result", tag: 13 })
     );
     assert_eq!(
-        Reply::get(&mut unhex("08 04")),
+        get_result(&mut unhex("05 04"), NOW),
         Err(DecodeError::UnknownTag { what: "reason", tag: 4 })
     );
 }
@@ -404,7 +484,7 @@ fn what_is_out_of_bounds_is_refused() {
 fn every_cut_is_noticed() {
     let ttl = Some(1);
     let own = Command::Own { slots: slots(&[(1, 2)]), epoch: Epoch(1) };
-    let commands = vec![put(ttl, Condition::RevisionIs(Revision(1))), own];
+    let commands = vec![put(ttl, Some(Predicate::RevisionIs(Revision(1)))), own];
     let bytes = encode(&Entry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
     for len in 0..bytes.len() {
         assert_eq!(decode(&bytes.slice(..len)), Err(DecodeError::Truncated), "cut to {len}");
@@ -413,28 +493,33 @@ fn every_cut_is_noticed() {
 
 #[test]
 fn decoding_copies_neither_keys_nor_values() {
-    let commands = vec![put(None, Condition::Always)];
+    let commands = vec![put(None, None)];
     let bytes = encode(&Entry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
-    let Command::Put { key, value, .. } = decode(&bytes).unwrap().commands.remove(0) else {
+    let entry = decode(&bytes).unwrap();
+    let [KeyCommand::Put { key, value, .. }] = &entry.commands[0].request().unwrap().commands[..]
+    else {
         unreachable!("a put was encoded");
     };
     assert!(bytes.as_ptr_range().contains(&key.as_bytes().as_ptr()));
     assert!(bytes.as_ptr_range().contains(&value.as_bytes().as_ptr()));
 }
 
-/// They are moved between queues, so large, rare variants are boxed.
+/// They are moved between queues. They hold one command or result without an allocation, and no more.
 #[test]
 fn commands_and_results_stay_small() {
-    assert!(size_of::<Command>() <= 96, "{}", size_of::<Command>());
-    assert!(size_of::<Reply>() <= 48, "{}", size_of::<Reply>());
+    assert!(size_of::<Command>() <= 200, "{}", size_of::<Command>());
+    assert!(size_of::<Reply>() <= 104, "{}", size_of::<Reply>());
 }
 
 #[test]
 fn the_largest_command_fits_in_an_entry() {
     let key = Key::try_from(Bytes::from(vec![0; limits::KEY_BYTES_MAX])).unwrap();
     let value = Value::try_from(Bytes::from(vec![0; limits::VALUE_BYTES_MAX])).unwrap();
-    let condition = Condition::RevisionIs(Revision(u64::MAX));
-    let largest = Command::Put { key, value, ttl: Some(TtlMs(limits::TTL_MS_MAX)), condition };
+    let condition = Some(Predicate::RevisionIs(Revision(u64::MAX)));
+    let largest = Command::Write(WriteRequest::single(
+        KeyCommand::Put { key, value, ttl: Some(TtlMs(limits::TTL_MS_MAX)) },
+        condition,
+    ));
     let entry = Entry {
         stamp: LogTime(u64::MAX),
         expired_max: u32::MAX,
@@ -451,14 +536,18 @@ fn slots_out_of_order_are_our_own_mistake() {
 }
 
 #[test]
+#[should_panic(expected = "a shape of a request is out of bounds")]
+fn a_request_that_no_form_holds_is_our_own_mistake() {
+    let conditions = vec![Condition { key: key("other"), predicate: Predicate::Absent }];
+    encoded(&Command::Write(WriteRequest { conditions, ..KeyCommand::Delete(key("k")).into() }));
+}
+
+#[test]
 #[should_panic(expected = "an entry of")]
 fn an_entry_over_its_bound_is_our_own_mistake() {
     let value = Value::try_from(Bytes::from(vec![0; limits::VALUE_BYTES_MAX])).unwrap();
-    let put = |name| Command::Put {
-        key: key(name),
-        value: value.clone(),
-        ttl: None,
-        condition: Condition::Always,
+    let put = |name| {
+        Command::Write(KeyCommand::Put { key: key(name), value: value.clone(), ttl: None }.into())
     };
     encode(&Entry {
         stamp: LogTime(1),
@@ -475,12 +564,8 @@ proptest! {
     }
 
     #[test]
-    fn replies_survive_their_bytes(reply in any_reply()) {
-        let mut out = BytesMut::new();
-        reply.put(&mut out);
-        let mut bytes = out.freeze();
-        prop_assert_eq!(Reply::get(&mut bytes), Ok(reply));
-        prop_assert!(bytes.is_empty());
+    fn results_survive_their_bytes((result, mode) in any_result()) {
+        check_round_trip(&result, &mode);
     }
 
     /// Decoding never panics, and what it accepts has one encoding.

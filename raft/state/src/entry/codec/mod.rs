@@ -5,29 +5,30 @@
 //! ```
 //!
 //! Version 1 has no eviction, version 2 has one ([`super::eviction`]), and in version 3 it includes
-//! reads of namespaces.
+//! reads of namespaces. Most commands are requests: [`request`] has their forms, and [`result`] those of their results.
 //!
 //! # Invariants
 //!
-//! 1. Every value has one encoding: what decodes, encodes to the same bytes.
+//! 1. Every value has one encoding: what decodes, encodes to the same bytes. Only a batch's `since`
+//!    for a key that it does not watch, which no node writes, is dropped.
 //! 2. A replica that cannot decode an entry stops. It never skips it: its peers may understand the
 //!    entry, and their states would diverge (D4).
 
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::types::{NodeId, Slot};
+use steadfast_codec::types::NodeId;
 use steadfast_codec::{
     Checked, Decode, DecodeError, Encode, Format, List, NODES, SLOTS, Sink, Source, layout, limits,
 };
 
-use super::call::OUTPUTS;
 use super::eviction::Eviction;
-use super::increment::{Counted, Increment, TtlPolicy, Uncounted};
 use super::membership::{Decision, MembershipChange, Request};
 use super::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
-use super::transaction::{
-    Aborted, Check, FoundItem, Obstacle, Step, StepResult, Test, Transacted, Transaction,
-};
-use super::{Command, CommandResult, Condition, Entry, Reply};
+use super::{Command, Entry};
+
+mod request;
+mod result;
+
+pub use self::result::{get_result, put_result};
 
 /// The version of entries without an eviction.
 const ENTRY_VERSION: u8 = 1;
@@ -99,109 +100,31 @@ impl Decode for Entry {
     }
 }
 
-layout!(enum Command, "command" {
-    1 => Put { condition, ttl, key, value },
-    2 => Delete { condition, key },
-    3 => Own { epoch, slots: SLOTS },
-    4 => Meta(command),
-    5 => Increment { condition, increment },
-    6 => Transact(transaction),
-    7 => Run(batch),
-});
-layout!(enum Condition, "condition" {
-    0 => Always,
-    1 => Absent,
-    2 => Present,
-    3 => RevisionIs(revision),
-});
+const OWN: u8 = 3;
+const META: u8 = 4;
 
-layout!(struct Reply { result, applied, log_time });
-layout!(enum CommandResult, "result" {
-    1 => Stored { created, deadline },
-    2 => Deleted { existed },
-    3 => ConditionFailed { current },
-    4 => WrongShard { epoch },
-    5 => Owned { epoch },
-    6 => Meta { version, changed },
-    7 => Counted(counted),
-    8 => Uncounted(reason),
-    9 => Transacted(transacted),
-    10 => Aborted(aborted),
-    11 => Outputs(outputs: OUTPUTS),
-    12 => OverLimit(violation),
-});
-
-// Counters.
-
-layout!(struct Increment { key, by, initial, min, max, life });
-layout!(enum TtlPolicy, "life" { 0 => Kept, 1 => OfCreated(ttl), 2 => Renewed(ttl) });
-layout!(struct Counted { value, created, deadline });
-layout!(enum Uncounted, "reason" {
-    1 => NotANumber,
-    2 => PastBound { current },
-    3 => Overflow { current },
-});
-
-// Transactions. One has at least one key, and all its keys are in one slot.
-
-impl Encode for Transaction {
+impl Encode for Command {
     fn put(&self, out: &mut impl Sink) {
-        out.require(|| self.items() <= limits::TRANSACTION_ITEMS_MAX, "number of steps");
-        out.require(|| is_in_one_slot(self), "slot of a transaction");
-        (self.found_bytes_max, &self.checks, &self.then, &self.otherwise).put(out);
-    }
-}
-
-impl Decode for Transaction {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-        let found_bytes_max = input.read()?;
-        // The three lists share one limit.
-        let checks: Vec<Check> = steps(0).get(input)?;
-        let then: Vec<Step> = steps(checks.len()).get(input)?;
-        let otherwise = steps(checks.len() + then.len()).get(input)?;
-        let transaction = Self { checks, then, otherwise, found_bytes_max };
-        if !is_in_one_slot(&transaction) {
-            return Err(DecodeError::OutOfBounds { what: "slot of a transaction" });
+        match self {
+            Self::Write(request) => request.put(out),
+            Self::Own { slots, epoch } => {
+                (OWN, epoch).put(out);
+                SLOTS.put(slots, out);
+            }
+            Self::Meta(command) => (META, command).put(out),
         }
-        Ok(transaction)
     }
 }
 
-/// A list in a transaction that has `earlier` items before it.
-const fn steps(earlier: usize) -> List {
-    List::U16(limits::TRANSACTION_ITEMS_MAX - earlier, "number of steps")
+impl Decode for Command {
+    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+        Ok(match input.read()? {
+            OWN => Self::Own { epoch: input.read()?, slots: SLOTS.get(input)? },
+            META => Self::Meta(input.read()?),
+            tag => Self::Write(request::get(tag, input)?),
+        })
+    }
 }
-
-fn is_in_one_slot(transaction: &Transaction) -> bool {
-    let mut slots = transaction.keys().map(Slot::of);
-    let first = slots.next();
-    first.is_some() && slots.all(|slot| Some(slot) == first)
-}
-
-layout!(struct Check { test, key });
-layout!(enum Test, "check" {
-    1 => Absent,
-    2 => Present,
-    3 => RevisionIs(revision),
-    4 => ValueIs(value),
-});
-layout!(enum Step, "step" {
-    1 => Get { key },
-    2 => Put { ttl, key, value },
-    3 => Delete { key },
-    4 => Increment(increment),
-});
-
-layout!(struct Transacted { succeeded, changed, results: steps(0) });
-layout!(enum StepResult, "step result" {
-    1 => FoundItem(got),
-    2 => Stored { created, deadline },
-    3 => Deleted { existed },
-    4 => Counted(counted),
-});
-layout!(struct FoundItem { value, revision, deadline });
-layout!(struct Aborted { succeeded, step, why });
-layout!(enum Obstacle, "obstacle" { 1 => Uncounted(reason), 2 => TooMuchFound, 3 => NoValue });
 
 // The meta shard.
 

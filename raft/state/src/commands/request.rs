@@ -1,0 +1,184 @@
+//! Runs a request: its conditions, then its commands.
+
+use smallvec::SmallVec;
+use steadfast_codec::types::{Key, Revision, Slot};
+
+use super::context::CallContext;
+use super::string::increment::increment;
+use super::{limit, run_call};
+use crate::entry::call::Call;
+use crate::entry::namespace::Violation;
+use crate::entry::reply::{AbortReason, KeyResult, VersionedValue, WriteResult};
+use crate::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
+use crate::keyspace::stored::Stored;
+use crate::keyspace::{Changes, Edit, Keyspace};
+
+impl WriteRequest {
+    /// Returns all keys that it names.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let tested = self.conditions.iter().map(|condition| condition.key.as_bytes());
+        tested.chain(self.all_commands().flat_map(KeyCommand::keys))
+    }
+
+    /// Returns the slot that decides where it runs. `None`: it is for a shard as a whole.
+    pub fn slot(&self) -> Option<Slot> {
+        let slot = self.keys().next().map(Slot::of_bytes);
+        slot.or_else(|| self.calls().find_map(Call::slot))
+    }
+
+    /// Whether it contains scripts, and so must not be logged as it is.
+    pub fn has_scripts(&self) -> bool {
+        self.calls().any(|call| call.script().is_some())
+    }
+
+    pub(crate) fn conditions_hold(&self, keyspace: &Keyspace) -> bool {
+        self.conditions.iter().all(|condition| condition.holds(keyspace))
+    }
+}
+
+impl KeyCommand {
+    fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.key()
+            .map(Key::as_bytes)
+            .into_iter()
+            .chain(self.call().into_iter().flat_map(Call::keys))
+    }
+
+    fn writes(&self) -> bool {
+        self.call().map_or(!matches!(self, Self::Get(_)), Call::writes)
+    }
+}
+
+impl Condition {
+    fn holds(&self, keyspace: &Keyspace) -> bool {
+        let stored = || keyspace.get(&self.key);
+        match &self.predicate {
+            Predicate::Absent => stored().is_none(),
+            Predicate::Present => stored().is_some(),
+            Predicate::RevisionIs(revision) => keyspace.version(&self.key) == Some(*revision),
+            Predicate::ValueIs(value) => {
+                let plain = stored().and_then(Stored::plain);
+                plain.is_some_and(|plain| plain.value_bytes() == value.as_bytes())
+            }
+            Predicate::Unchanged { revision, since } => {
+                stored().map_or(Revision(0), Stored::revision) == *revision
+                    && !since.is_some_and(|since| keyspace.has_changed_since(&self.key, since))
+            }
+        }
+    }
+}
+
+/// Runs a request whose keys the shard owns.
+pub(crate) fn execute(
+    request: &WriteRequest,
+    keyspace: &mut Keyspace,
+    changes: &mut Changes,
+) -> Result<WriteResult, Violation> {
+    let succeeded = request.conditions_hold(keyspace);
+    let commands = match &request.mode {
+        _ if succeeded => &request.commands[..],
+        RequestMode::Transaction { otherwise, .. } => &otherwise[..],
+        RequestMode::Single => {
+            let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
+            return Ok(WriteResult::ConditionFailed { current: stored.map(Stored::revision) });
+        }
+        RequestMode::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
+    };
+    let checkpoint = keyspace.checkpoint(|| limited_keys(commands), changes);
+    let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
+    keyspace.enforce_limits(checkpoint, changes).map(|()| result)
+}
+
+/// Returns the keys for which commands are checked together against the limits of namespaces. Calls are checked one by
+/// one.
+fn limited_keys(commands: &[KeyCommand]) -> Vec<&[u8]> {
+    match commands {
+        [KeyCommand::Delete(_)] => Vec::new(),
+        _ => commands.iter().filter_map(KeyCommand::key).map(Key::as_bytes).collect(),
+    }
+}
+
+fn run_commands(
+    commands: &[KeyCommand],
+    mode: &RequestMode,
+    succeeded: bool,
+    keyspace: &mut Keyspace,
+    changes: &mut Changes,
+) -> WriteResult {
+    let aborts_at_limit = matches!(mode, RequestMode::Batch(options) if options.is_transaction);
+    let may_abort = |command: &KeyCommand| match command {
+        KeyCommand::Get(_) | KeyCommand::Increment(_) => true,
+        KeyCommand::Put { .. } | KeyCommand::Delete(_) => false,
+        KeyCommand::Call(_) => aborts_at_limit,
+    };
+    // A command that fails has changed nothing, so only those before the last that may abort are ever undone.
+    let undoable = commands.iter().rposition(may_abort).unwrap_or(0);
+    let mut start = (0 < undoable).then(|| keyspace.savepoint(changes));
+    let (before, mut context) = (keyspace.applied(), CallContext::of(mode));
+    let mut results = SmallVec::with_capacity(commands.len());
+    for (index, command) in commands.iter().enumerate() {
+        if let Some(start) = start.as_mut().filter(|_| index < undoable && command.writes()) {
+            command.keys().for_each(|key| start.undo.save(keyspace, key));
+        }
+        let aborted = match run_command(command, before, keyspace, changes, &mut context) {
+            Ok(KeyResult::Output(output))
+                if aborts_at_limit && let Some(why) = limit::aborting(&output) =>
+            {
+                WriteResult::executed([KeyResult::Output(why.into())])
+            }
+            Ok(result) => {
+                results.push(result);
+                continue;
+            }
+            Err(reason) => {
+                let index = u16::try_from(index).expect("the number of commands is bounded");
+                WriteResult::Aborted { succeeded, index, reason }
+            }
+        };
+        if let Some(start) = start {
+            keyspace.restore(start, changes);
+        }
+        return aborted;
+    }
+    let changed = matches!(mode, RequestMode::Transaction { .. }) && before < keyspace.applied();
+    WriteResult::Executed { succeeded, changed, results }
+}
+
+/// Runs one command and charges its reply to `context`. Commands other than calls share the revision after `before`.
+fn run_command(
+    command: &KeyCommand,
+    before: Revision,
+    keyspace: &mut Keyspace,
+    changes: &mut Changes,
+    context: &mut CallContext,
+) -> Result<KeyResult, AbortReason> {
+    let room = context.answer_bytes_max;
+    let mut edit = keyspace.edit(changes, *context).continuing(before);
+    Ok(match command {
+        KeyCommand::Get(key) => {
+            let found = get(&edit, key)?;
+            let bytes = found.as_ref().map_or(0, |found| found.value.as_bytes().len());
+            context.answer_bytes_max = room.checked_sub(bytes).ok_or(AbortReason::TooMuchFound)?;
+            KeyResult::Found(found)
+        }
+        KeyCommand::Put { key, value, ttl } => {
+            let deadline = ttl.map(|ttl| edit.deadline(ttl)).or_else(|| edit.default_deadline(key));
+            KeyResult::Stored { created: !edit.by("SET").put(key, value, deadline), deadline }
+        }
+        KeyCommand::Delete(key) => KeyResult::Deleted { existed: edit.by("DEL").remove(key) },
+        KeyCommand::Increment(asked) => {
+            KeyResult::Incremented(increment(edit.by("INCRBY"), asked)?)
+        }
+        KeyCommand::Call(call) => {
+            let output = run_call(call, keyspace, changes, *context);
+            *context = context.next(room.saturating_sub(output.bytes()));
+            KeyResult::Output(output)
+        }
+    })
+}
+
+fn get(edit: &Edit<'_>, key: &Key) -> Result<Option<VersionedValue>, AbortReason> {
+    let Some(stored) = edit.get(key) else { return Ok(None) };
+    let value = stored.plain().ok_or(AbortReason::NoValue)?.value();
+    Ok(Some(VersionedValue { value, revision: stored.revision(), deadline: stored.deadline() }))
+}

@@ -1,0 +1,211 @@
+//! The forms of a request. Each mode is written as the release that brought it wrote it, so that any node reads it.
+//!
+//! ```text
+//!   single       1 put | 2 delete | 5 increment, then: 0, or predicate | the command's fields
+//!   transaction  6 | found bytes max u32 | conditions u16 | (predicate | key) ... | twice: commands u16 | command ...
+//!   batch        7 | watched u16 | (key | revision u64) ... | output bytes max u32 | visits max u32 | seed u64
+//!                calls u16 | call ...
+//!                since 0.3, which bit 14 of `watched` marks: | release | is transaction u8 | count u16 | since u64 ...
+//!                if bit 15 is set, never in the log: | rights
+//! ```
+//!
+//! A field that a later release adds to requests, such as an id or a session, goes under a new tag in front of one of
+//! these forms. A request without it keeps its bytes.
+
+use steadfast_codec::types::{Release, Revision, Slot};
+use steadfast_codec::{Decode, DecodeError, Encode, Format, List, Sink, Source, layout, limits};
+
+use crate::entry::call::CALLS;
+use crate::entry::increment::{Increment, TtlPolicy};
+use crate::entry::request::{
+    BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
+};
+
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
+const INCREMENT: u8 = 5;
+const TRANSACTION: u8 = 6;
+const BATCH: u8 = 7;
+
+/// Set in the number of watched keys of a batch that ends with rights.
+const HAS_RIGHTS: usize = 1 << 15;
+/// Set there if it names its release.
+const HAS_RELEASE: usize = 1 << 14;
+
+layout!(struct Condition { predicate, key });
+layout!(enum Predicate, "check" {
+    1 => Absent,
+    2 => Present,
+    3 => RevisionIs(revision),
+    4 => ValueIs(value),
+} except Unchanged);
+layout!(enum KeyCommand, "step" {
+    1 => Get(key),
+    2 => Put { ttl, key, value },
+    3 => Delete(key),
+    4 => Increment(increment),
+} except Call);
+layout!(struct Increment { key, by, initial, min, max, life });
+layout!(enum TtlPolicy, "life" { 0 => Kept, 1 => OfCreated(ttl), 2 => Renewed(ttl) });
+
+impl Encode for WriteRequest {
+    fn put(&self, out: &mut impl Sink) {
+        out.require(|| fits_its_mode(self), "shape of a request");
+        match &self.mode {
+            RequestMode::Single => put_single(self, out),
+            RequestMode::Transaction { otherwise, found_bytes_max } => {
+                out.require(|| self.items() <= limits::TRANSACTION_ITEMS_MAX, "number of steps");
+                out.require(|| is_in_one_slot(self), "slot of a transaction");
+                (TRANSACTION, found_bytes_max, &self.conditions).put(out);
+                out.list16(self.commands.iter());
+                otherwise.put(out);
+            }
+            RequestMode::Batch(options) => put_batch(self, options, out),
+        }
+    }
+}
+
+/// Reads the request that follows `tag`.
+pub(super) fn get(tag: u8, input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
+    match tag {
+        PUT | DELETE | INCREMENT => get_single(tag, input),
+        TRANSACTION => get_transaction(input),
+        BATCH => get_batch(input),
+        tag => Err(DecodeError::UnknownTag { what: "command", tag }),
+    }
+}
+
+/// Whether the form of its mode can hold all of a request.
+fn fits_its_mode(request: &WriteRequest) -> bool {
+    let WriteRequest { conditions, commands, mode } = request;
+    match (mode, &commands[..], &conditions[..]) {
+        (RequestMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
+        (RequestMode::Single, [_], []) => true,
+        (RequestMode::Single, [command], [Condition { key, predicate }]) => {
+            command.key() == Some(key) && !matches!(predicate, Predicate::ValueIs(_))
+        }
+        (RequestMode::Single, ..) => false,
+        (RequestMode::Transaction { .. }, ..) => {
+            request.all_commands().all(|it| it.key().is_some())
+        }
+        (RequestMode::Batch(_), ..) => {
+            request.calls().count() == commands.len()
+                && conditions.iter().all(|condition| watched(condition).is_some())
+                && conditions.iter().filter_map(watched).is_sorted_by_key(|(_, it)| it.is_none())
+        }
+    }
+}
+
+fn put_single(request: &WriteRequest, out: &mut impl Sink) {
+    let predicate = PredicateOrZero(request.conditions.first().map(|it| &it.predicate));
+    match request.commands.first() {
+        Some(KeyCommand::Put { key, value, ttl }) => (PUT, predicate, ttl, key, value).put(out),
+        Some(KeyCommand::Delete(key)) => (DELETE, predicate, key).put(out),
+        Some(KeyCommand::Increment(increment)) => (INCREMENT, predicate, increment).put(out),
+        Some(KeyCommand::Get(_) | KeyCommand::Call(_)) | None => {
+            unreachable!("a single command is a put, a delete or an increment")
+        }
+    }
+}
+
+struct PredicateOrZero<'a>(Option<&'a Predicate>);
+
+impl Encode for PredicateOrZero<'_> {
+    fn put(&self, out: &mut impl Sink) {
+        match self.0 {
+            Some(predicate) => predicate.put(out),
+            None => 0_u8.put(out),
+        }
+    }
+}
+
+fn get_single(tag: u8, input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
+    let predicate = match input.rest().first().copied() {
+        Some(0) => input.skip(1).map(|()| None)?,
+        Some(1..=3) | None => Some(Predicate::get(input)?),
+        Some(tag) => return Err(DecodeError::UnknownTag { what: "condition", tag }),
+    };
+    let command = match tag {
+        PUT => KeyCommand::Put { ttl: input.read()?, key: input.read()?, value: input.read()? },
+        DELETE => KeyCommand::Delete(input.read()?),
+        _increment => KeyCommand::Increment(input.read()?),
+    };
+    Ok(WriteRequest::single(command, predicate))
+}
+
+fn get_transaction(input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
+    // The three lists share one limit.
+    let list =
+        |earlier: usize| List::U16(limits::TRANSACTION_ITEMS_MAX - earlier, "number of steps");
+    let found_bytes_max = input.read()?;
+    let conditions: Vec<Condition> = list(0).get(input)?;
+    let then: Vec<KeyCommand> = list(conditions.len()).get(input)?;
+    let otherwise = list(conditions.len() + then.len()).get(input)?;
+    let request = WriteRequest::transaction(conditions, then, otherwise, found_bytes_max);
+    if !is_in_one_slot(&request) {
+        return Err(DecodeError::OutOfBounds { what: "slot of a transaction" });
+    }
+    Ok(request)
+}
+
+/// Whether a transaction has a key, and all its keys are in one slot.
+fn is_in_one_slot(request: &WriteRequest) -> bool {
+    let tested = request.conditions.iter().map(|condition| &condition.key);
+    let mut slots = tested.chain(request.all_commands().filter_map(KeyCommand::key)).map(Slot::of);
+    let first = slots.next();
+    first.is_some() && slots.all(|slot| Some(slot) == first)
+}
+
+/// Returns the revisions of the key and of the shard that a `WATCH` saw.
+fn watched(condition: &Condition) -> Option<(Revision, Option<Revision>)> {
+    let Predicate::Unchanged { revision, since } = condition.predicate else { return None };
+    Some((revision, since))
+}
+
+fn put_batch(request: &WriteRequest, options: &BatchOptions, out: &mut impl Sink) {
+    let has_rights = if options.script_rights.is_some() { HAS_RIGHTS } else { 0 };
+    let has_release = if Release::V0_3 <= options.release { HAS_RELEASE } else { 0 };
+    let watches = || request.conditions.iter().filter_map(watched);
+    BATCH.put(out);
+    out.len16(request.conditions.len() | has_rights | has_release);
+    for (condition, (revision, _)) in request.conditions.iter().zip(watches()) {
+        (&condition.key, revision).put(out);
+    }
+    (options.output_bytes_max, options.visits_max, options.seed).put(out);
+    out.len16(request.commands.len());
+    request.calls().for_each(|call| call.put(out));
+    if has_release != 0 {
+        let since = || watches().filter_map(|(_, since)| since);
+        (options.release, options.is_transaction).put(out);
+        out.len16(since().count());
+        since().for_each(|since| since.put(out));
+    }
+    options.script_rights.iter().for_each(|rights| rights.put(out));
+}
+
+fn get_batch(input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
+    let count = usize::from(input.read::<u16>()?);
+    let watched: Vec<_> = input.items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
+    let (output_bytes_max, visits_max, seed) = input.read()?;
+    let mut options = BatchOptions { output_bytes_max, visits_max, seed, ..Default::default() };
+    let calls = CALLS.get_len(input)?;
+    let commands = (0..calls).map(|_| input.read().map(KeyCommand::Call));
+    let commands = commands.collect::<Result<_, _>>()?;
+    let mut since = Vec::<Revision>::new();
+    if count & HAS_RELEASE != 0 {
+        (options.release, options.is_transaction, since) = input.read()?;
+        if options.release < Release::V0_3 {
+            return Err(DecodeError::OutOfBounds { what: "release of a batch" });
+        }
+    }
+    options.script_rights = (count & HAS_RIGHTS != 0).then(|| input.read()).transpose()?;
+    let conditions = watched.into_iter().enumerate().map(|(index, (key, revision))| Condition {
+        key,
+        predicate: Predicate::Unchanged { revision, since: since.get(index).copied() },
+    });
+    Ok(WriteRequest {
+        conditions: conditions.collect(),
+        commands,
+        mode: RequestMode::Batch(options),
+    })
+}

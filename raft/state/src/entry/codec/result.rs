@@ -1,0 +1,125 @@
+//! The forms of a request's result, as a leader sends it to the node that forwarded the request.
+//!
+//! ```text
+//!   single       1 stored       created u8 | revision u64 | option expires in ms u64
+//!                2 deleted      existed u8 | revision u64
+//!                3 refused      option revision u64
+//!                4 incremented  value i64 | then as stored
+//!                5 not incremented, and why
+//!   transaction  6 executed     succeeded u8 | changed u8 | results u16 | result ...
+//!                7 aborted      succeeded u8 | index u16 | reason
+//!   batch        8              0 a watched key had changed | 1 | count u32 | output ...
+//! ```
+
+use steadfast_codec::types::{LogTime, Revision};
+use steadfast_codec::{DecodeError, Encode, Sink, Source, layout, limits};
+
+use crate::entry::increment::{IncrementError, IncrementResult};
+use crate::entry::reply::{AbortReason, KeyResult, VersionedValue, WriteResult};
+use crate::entry::request::RequestMode;
+
+const STORED: u8 = 1;
+const DELETED: u8 = 2;
+const CONDITION_FAILED: u8 = 3;
+const INCREMENTED: u8 = 4;
+const NOT_INCREMENTED: u8 = 5;
+const TRANSACTED: u8 = 6;
+const ABORTED: u8 = 7;
+const OUTPUTS: u8 = 8;
+
+layout!(enum KeyResult, "step result" {
+    1 => Found(found),
+    2 => Stored { created, deadline },
+    3 => Deleted { existed },
+    4 => Incremented(incremented),
+} except Output);
+layout!(struct VersionedValue { value, revision, deadline });
+layout!(struct IncrementResult { value, created, deadline });
+layout!(enum IncrementError, "reason" {
+    1 => NotANumber,
+    2 => PastBound { current },
+    3 => Overflow { current },
+});
+layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => TooMuchFound, 3 => NoValue });
+
+/// Appends the result of a request of this mode, after which the shard had this revision and time.
+pub fn put_result(
+    result: &WriteResult,
+    mode: &RequestMode,
+    (revision, now): (Revision, LogTime),
+    out: &mut impl Sink,
+) {
+    let left_ms = |deadline: Option<LogTime>| Some(deadline?.0.saturating_sub(now.0).max(1));
+    match (mode, result) {
+        (RequestMode::Batch(_), WriteResult::Executed { results, .. }) => {
+            (OUTPUTS, true).put(out);
+            out.len32(results.len());
+            result.outputs().for_each(|output| output.put(out));
+        }
+        (RequestMode::Batch(_), _) => (OUTPUTS, false).put(out),
+        (_, WriteResult::ConditionFailed { current }) => (CONDITION_FAILED, current).put(out),
+        (RequestMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
+            (NOT_INCREMENTED, why).put(out);
+        }
+        (_, WriteResult::Aborted { succeeded, index, reason }) => {
+            (ABORTED, succeeded, index, reason).put(out);
+        }
+        (_, WriteResult::Executed { succeeded, changed, results }) => match (mode, &results[..]) {
+            (RequestMode::Single, [KeyResult::Stored { created, deadline }]) => {
+                (STORED, created, revision, left_ms(*deadline)).put(out);
+            }
+            (RequestMode::Single, [KeyResult::Deleted { existed }]) => {
+                (DELETED, existed, revision).put(out);
+            }
+            (RequestMode::Single, [KeyResult::Incremented(it)]) => {
+                (INCREMENTED, it.value, it.created, revision, left_ms(it.deadline)).put(out);
+            }
+            _transaction => {
+                (TRANSACTED, succeeded, changed).put(out);
+                out.list16(results.iter());
+            }
+        },
+    }
+}
+
+/// Reads what [`put_result`] wrote at the shard's time `now`.
+pub fn get_result(input: &mut impl Source, now: LogTime) -> Result<WriteResult, DecodeError> {
+    let deadline = |left_ms: Option<u64>| left_ms.map(|ms| LogTime(now.0.saturating_add(ms)));
+    let single = |result| WriteResult::executed([result]);
+    Ok(match input.read()? {
+        STORED => {
+            let (created, _, left_ms): (_, Revision, _) = input.read()?;
+            single(KeyResult::Stored { created, deadline: deadline(left_ms) })
+        }
+        DELETED => {
+            let (existed, _): (_, Revision) = input.read()?;
+            single(KeyResult::Deleted { existed })
+        }
+        CONDITION_FAILED => WriteResult::ConditionFailed { current: input.read()? },
+        INCREMENTED => {
+            let (value, created, _, left_ms): (_, _, Revision, _) = input.read()?;
+            let deadline = deadline(left_ms);
+            single(KeyResult::Incremented(IncrementResult { value, created, deadline }))
+        }
+        NOT_INCREMENTED => {
+            let reason = AbortReason::Increment(input.read()?);
+            WriteResult::Aborted { succeeded: true, index: 0, reason }
+        }
+        TRANSACTED => {
+            let (succeeded, changed) = input.read()?;
+            let count = input.read_len16(limits::TRANSACTION_ITEMS_MAX, "number of steps")?;
+            WriteResult::Executed { succeeded, changed, results: input.items(count)? }
+        }
+        ABORTED => {
+            let (succeeded, index, reason) = input.read()?;
+            WriteResult::Aborted { succeeded, index, reason }
+        }
+        OUTPUTS if input.read::<bool>()? => {
+            let outputs = (0..input.read::<u32>()?).map(|_| input.read().map(KeyResult::Output));
+            let results = outputs.collect::<Result<_, _>>()?;
+            WriteResult::Executed { succeeded: true, changed: false, results }
+        }
+        OUTPUTS => WriteResult::ConditionFailed { current: None },
+        tag => return Err(DecodeError::UnknownTag { what: "result", tag }),
+    })
+}

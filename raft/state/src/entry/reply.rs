@@ -1,0 +1,150 @@
+//! What the state machine replies.
+
+use smallvec::SmallVec;
+use steadfast_codec::types::{Epoch, LogTime, Revision, Value};
+
+use super::call::Output;
+use super::increment::{IncrementError, IncrementResult};
+use super::namespace::Violation;
+
+/// The reply to one command of an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    /// Its result.
+    pub result: CommandResult,
+    /// The shard's count of mutations right after the command: the revision of the last key that it wrote.
+    pub applied: Revision,
+    /// The shard's time as the command was applied.
+    pub log_time: LogTime,
+}
+
+/// The result of one command of an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CommandResult {
+    /// A request was decided.
+    Write(WriteResult),
+    /// The shard does not own the slot of one of its keys, so nothing changed.
+    WrongShard {
+        /// The version of the slot map that the shard knows. 0: it owns nothing yet.
+        epoch: Epoch,
+    },
+    /// It would have exceeded a limit of a namespace, so nothing changed.
+    OverLimit(Box<Violation>),
+    /// The shard owns the slots of its newest `Own`, this one or a later one.
+    Owned {
+        /// The version of the slot map in force.
+        epoch: Epoch,
+    },
+    /// The cluster map has the requested change, or a state in which it is ignored.
+    Meta {
+        /// The map's count of changes.
+        version: Epoch,
+        /// Whether this command was one of them.
+        changed: bool,
+    },
+}
+
+/// What came of a [request](super::request::WriteRequest).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WriteResult {
+    /// Its commands ran.
+    Executed {
+        /// Whether all conditions held. If not, a transaction's other commands ran.
+        succeeded: bool,
+        /// Whether it is a transaction that changed a key, and so has a revision.
+        changed: bool,
+        /// One for each command. A batch that a limit undid has one for all: see [`crate::commands::limit::aborted`].
+        results: SmallVec<[KeyResult; 1]>,
+    },
+    /// A condition did not hold, so nothing ran.
+    ConditionFailed {
+        /// The revision of a single command's key, if there is such a key.
+        current: Option<Revision>,
+    },
+    /// A command other than a call failed, so nothing changed.
+    Aborted {
+        /// Whether all conditions held, which says what list the command is in.
+        succeeded: bool,
+        /// Its index in that list.
+        index: u16,
+        /// Why it failed.
+        reason: AbortReason,
+    },
+}
+
+/// The result of a [`KeyCommand`](super::request::KeyCommand).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyResult {
+    /// The key was read.
+    Found(Option<VersionedValue>),
+    /// The value was stored.
+    Stored {
+        /// Whether there was no such key before.
+        created: bool,
+        /// When the key expires, if ever.
+        deadline: Option<LogTime>,
+    },
+    /// There is no such key any more.
+    Deleted {
+        /// Whether there was one before.
+        existed: bool,
+    },
+    /// The sum was stored.
+    Incremented(IncrementResult),
+    /// The reply of a call.
+    Output(Output),
+}
+
+/// A string as a transaction read it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionedValue {
+    /// The string.
+    pub value: Value,
+    /// The key's revision.
+    pub revision: Revision,
+    /// When it expires, if ever.
+    pub deadline: Option<LogTime>,
+}
+
+/// Why a command aborted its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AbortReason {
+    /// An increment failed.
+    #[error(transparent)]
+    Increment(#[from] IncrementError),
+    /// A key that is read does not hold a string.
+    #[error("the key holds a collection, and no plain value")]
+    NoValue,
+    /// The values that were found are too large together.
+    #[error("the values that it finds are too large together")]
+    TooMuchFound,
+}
+
+impl WriteResult {
+    /// Returns that of a single command or a batch that ran.
+    pub fn executed(results: impl IntoIterator<Item = KeyResult>) -> Self {
+        Self::Executed { succeeded: true, changed: false, results: results.into_iter().collect() }
+    }
+
+    /// Returns the results of its commands: none unless they ran.
+    pub fn results(&self) -> &[KeyResult] {
+        if let Self::Executed { results, .. } = self { results } else { &[] }
+    }
+
+    /// Returns the replies of its calls.
+    pub fn outputs(&self) -> impl Iterator<Item = &Output> {
+        self.results().iter().filter_map(|result| {
+            if let KeyResult::Output(output) = result { Some(output) } else { None }
+        })
+    }
+
+    /// Does the same by value. `None`: they did not run.
+    pub fn into_outputs(self) -> Option<Vec<Output>> {
+        let Self::Executed { results, .. } = self else { return None };
+        let mut outputs = Vec::with_capacity(results.len());
+        outputs.extend(results.into_iter().filter_map(|result| {
+            if let KeyResult::Output(output) = result { Some(output) } else { None }
+        }));
+        Some(outputs)
+    }
+}

@@ -1,0 +1,225 @@
+//! The one request by which any protocol changes keys.
+//!
+//! ```text
+//!                       conditions           commands            mode
+//!   SET k v                                  Call                Batch
+//!   WATCH k ... EXEC    k Unchanged          Call, Call, ...     Batch
+//!   PUT, If-Match: "7"  k RevisionIs(7)      Put                 Single
+//!   POST /v1/txn        any                  Get, Put, ...       Transaction
+//! ```
+
+use smallvec::{SmallVec, smallvec};
+use steadfast_codec::types::{Key, Release, Revision, TtlMs, Value};
+
+use super::access::Rights;
+use super::call::{Call, ScriptTime};
+use super::increment::Increment;
+
+/// Commands for one shard, which run in order and without interleaving if all conditions hold.
+///
+/// What concerns a request as a whole, such as a request id or a session, belongs here beside its conditions:
+/// [`super::codec`] says where it goes in the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WriteRequest {
+    /// Evaluated in apply, before any command.
+    pub conditions: Vec<Condition>,
+    /// Each sees what those before it did. Most requests have one, which needs no allocation.
+    pub commands: SmallVec<[KeyCommand; 1]>,
+    /// What a failed condition or command means for the others.
+    pub mode: RequestMode,
+}
+
+/// The rules that a request runs by. The constructors of [`WriteRequest`] say which commands each takes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RequestMode {
+    /// One command, with at most one condition on its key.
+    Single,
+    /// As etcd's `Txn`: all commands take effect, with one revision, or none does. All keys are in one slot.
+    Transaction {
+        /// What runs instead if a condition does not hold.
+        otherwise: Vec<KeyCommand>,
+        /// Most bytes of values that it may read. It is in the entry because replicas must agree (D4).
+        found_bytes_max: u32,
+    },
+    /// As Redis: each call has its own revision and reply, and one that fails does not undo the others. Only if every
+    /// replica runs 0.2 or later.
+    Batch(BatchOptions),
+}
+
+/// What the calls of a batch depend on besides the data. It is in the entry because replicas must agree (D4).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BatchOptions {
+    /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
+    /// the rules of that release at least. Before 0.3 it is not encoded, and neither is `is_transaction`.
+    pub release: Release,
+    /// Whether a [limit](crate::commands::limit) that one call exceeds undoes them all.
+    pub is_transaction: bool,
+    /// Most bytes of all replies together: a call that would exceed it is not executed.
+    pub output_bytes_max: u32,
+    /// Most collection items that each call scans.
+    pub visits_max: u32,
+    /// The seed for calls that choose at random.
+    pub seed: u64,
+    /// The permissions of scripts among the calls, for the leader that runs them. `None`: unrestricted.
+    pub script_rights: Option<Rights>,
+    /// How long they may run. The leader sets it for itself; it is never encoded.
+    pub script_time: ScriptTime,
+}
+
+/// One command of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyCommand {
+    /// Reads a string with its revision.
+    Get(Key),
+    /// Stores a string.
+    Put {
+        /// The key to write.
+        key: Key,
+        /// Its new value.
+        value: Value,
+        /// Its TTL from the entry's time. `None`: that of its namespace or none, whatever it had before.
+        ttl: Option<TtlMs>,
+    },
+    /// Removes a key.
+    Delete(Key),
+    /// Adds to a number. Boxed, because commands are moved often and few are increments.
+    Increment(Box<Increment>),
+    /// Runs an operation of [`crate::commands`].
+    Call(Call),
+}
+
+/// What must hold for a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// The key to test.
+    pub key: Key,
+    /// The test.
+    pub predicate: Predicate,
+}
+
+/// A test of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Predicate {
+    /// There is no such key (`If-None-Match: *`).
+    Absent,
+    /// There is such a key (`If-Match: *`).
+    Present,
+    /// The key, or the lease on it, has this revision (`If-Match: "7"`).
+    RevisionIs(Revision),
+    /// It holds this string.
+    ValueIs(Value),
+    /// It is as a read saw it (`WATCH`).
+    Unchanged {
+        /// Its revision then; 0 if it was missing.
+        revision: Revision,
+        /// The shard's revision then, which reveals a key that came and went. Since 0.3.
+        since: Option<Revision>,
+    },
+}
+
+impl WriteRequest {
+    /// Returns a put, delete or increment. `predicate` tests its key for presence or revision.
+    pub fn single(command: KeyCommand, predicate: Option<Predicate>) -> Self {
+        let condition = predicate.map(|predicate| Condition {
+            key: command.key().expect("calls go in batches").clone(),
+            predicate,
+        });
+        Self { conditions: Vec::from_iter(condition), ..command.into() }
+    }
+
+    /// Returns a transaction. It has no calls, and no condition is [`Predicate::Unchanged`].
+    pub fn transaction(
+        conditions: Vec<Condition>,
+        then: Vec<KeyCommand>,
+        otherwise: Vec<KeyCommand>,
+        found_bytes_max: u32,
+    ) -> Self {
+        let mode = RequestMode::Transaction { otherwise, found_bytes_max };
+        Self { conditions, commands: then.into(), mode }
+    }
+
+    /// Returns a batch. Each condition is [`Predicate::Unchanged`].
+    pub fn batch(
+        conditions: Vec<Condition>,
+        calls: impl IntoIterator<Item = Call>,
+        options: BatchOptions,
+    ) -> Self {
+        let commands = calls.into_iter().map(KeyCommand::Call).collect();
+        Self { conditions, commands, mode: RequestMode::Batch(options) }
+    }
+
+    /// Returns its options, if it is a batch.
+    pub fn batch_options(&self) -> Option<&BatchOptions> {
+        if let RequestMode::Batch(options) = &self.mode { Some(options) } else { None }
+    }
+
+    /// Returns them for a change.
+    pub fn batch_options_mut(&mut self) -> Option<&mut BatchOptions> {
+        if let RequestMode::Batch(options) = &mut self.mode { Some(options) } else { None }
+    }
+
+    /// Returns a batch whose scripts may run this long.
+    pub fn with_script_time(mut self, script_time: ScriptTime) -> Self {
+        if let Some(options) = self.batch_options_mut() {
+            options.script_time = script_time;
+        }
+        self
+    }
+
+    /// Returns the commands that may run, whether or not the conditions hold.
+    pub fn all_commands(&self) -> impl Iterator<Item = &KeyCommand> {
+        let otherwise = match &self.mode {
+            RequestMode::Transaction { otherwise, .. } => &otherwise[..],
+            RequestMode::Single | RequestMode::Batch(_) => &[],
+        };
+        self.commands.iter().chain(otherwise)
+    }
+
+    /// Returns the calls among its commands.
+    pub fn calls(&self) -> impl Iterator<Item = &Call> {
+        self.commands.iter().filter_map(KeyCommand::call)
+    }
+
+    /// Returns its size besides calls, which count by their arguments: a transaction's conditions and commands.
+    pub fn items(&self) -> usize {
+        match self.mode {
+            RequestMode::Single => 1,
+            RequestMode::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
+            RequestMode::Batch(_) => 0,
+        }
+    }
+
+    /// Whether it is a read-only transaction, for which an unknown outcome is harmless.
+    pub fn only_reads(&self) -> bool {
+        matches!(self.mode, RequestMode::Transaction { .. })
+            && self.all_commands().all(|command| matches!(command, KeyCommand::Get(_)))
+    }
+}
+
+/// A put, delete or increment without a condition.
+impl From<KeyCommand> for WriteRequest {
+    fn from(command: KeyCommand) -> Self {
+        Self { conditions: Vec::new(), commands: smallvec![command], mode: RequestMode::Single }
+    }
+}
+
+impl KeyCommand {
+    /// Returns its key, unless it is a call, which may have any number.
+    pub fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Get(key) | Self::Put { key, .. } | Self::Delete(key) => Some(key),
+            Self::Increment(increment) => Some(&increment.key),
+            Self::Call(_) => None,
+        }
+    }
+
+    /// Returns the call that it is, if it is one.
+    pub fn call(&self) -> Option<&Call> {
+        if let Self::Call(call) = self { Some(call) } else { None }
+    }
+
+    /// Does the same by value.
+    pub fn into_call(self) -> Option<Call> {
+        if let Self::Call(call) = self { Some(call) } else { None }
+    }
+}
