@@ -14,7 +14,7 @@ use steadfast_state::entry::call::Output;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::about::too_many_for;
+use super::reply::too_many_for;
 use crate::access::DEFAULT_USER;
 
 /// The client disconnected, or its connection must close.

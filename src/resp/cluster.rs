@@ -3,16 +3,11 @@
 
 use std::fmt::Write;
 
-use bytes::Bytes;
 use steadfast_codec::types::{NodeId, Slot};
 use steadfast_raft::node::api::{Routing, ShardRoute};
-use steadfast_raft::service::Node;
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 
-use super::port::Port;
 use super::reply::{map, text};
-use super::scan;
 
 /// The offset from a node's HTTP port to its port for cluster clients: the same on all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -41,65 +36,15 @@ struct Place {
     port: u16,
 }
 
-/// Answers `CLUSTER`.
-pub(super) async fn answer(
-    port: &Port,
-    node: &Node,
-    what: &[u8],
-    words: &[Bytes],
-) -> Result<Output, Failure> {
-    let Some(cluster) = port.cluster else {
-        return Err(
-            "This instance has cluster support disabled: use the port of --redis-cluster".into()
-        );
-    };
-    let routing = port.node.routing();
-    let places = Places { cluster, routing: &routing };
-    Ok(match (what.to_ascii_uppercase().as_slice(), words) {
-        (b"SLOTS", []) => places.slots(),
-        (b"SHARDS", []) => places.shards(),
-        (b"NODES", []) => text(&places.nodes(port.node.status().member.map(|it| it.1))),
-        (b"INFO", []) => text(&places.info()),
-        (b"MYID", []) => match port.node.status().member {
-            Some((_, node)) => text(&places.id(node)),
-            None => {
-                return Err(Failure::new(
-                    FailureKind::ClusterDown,
-                    "this node belongs to no cluster yet",
-                ));
-            }
-        },
-        (b"KEYSLOT", [key]) => Output::Integer(Slot::of_bytes(key).number().into()),
-        (b"COUNTKEYSINSLOT", [slot]) => scan::count_in_slot(node, parse_slot(slot)?).await,
-        (b"GETKEYSINSLOT", [slot, count]) => {
-            let count = str::from_utf8(count).ok().and_then(|it| it.parse().ok());
-            let count = count.ok_or("Invalid number of keys")?;
-            scan::keys_in_slot(node, parse_slot(slot)?, count).await
-        }
-        (other, _) => {
-            let other = other.escape_ascii();
-            let why = Failure::new(
-                FailureKind::UnknownSubcommand,
-                format!("unknown subcommand or wrong number of arguments for '{other}'"),
-            );
-            return Err(why);
-        }
-    })
+/// The cluster in the forms of `CLUSTER`.
+pub(super) struct Topology<'a> {
+    pub(super) cluster: Cluster,
+    pub(super) routing: &'a Routing,
 }
 
-fn parse_slot(text: &[u8]) -> Result<Slot, Failure> {
-    let slot = str::from_utf8(text).ok().and_then(|it| it.parse().ok()).and_then(Slot::new);
-    slot.ok_or_else(|| "Invalid slot".into())
-}
-
-struct Places<'a> {
-    cluster: Cluster,
-    routing: &'a Routing,
-}
-
-impl Places<'_> {
+impl Topology<'_> {
     /// Returns a node's id: 40 digits, as in Redis.
-    fn id(&self, node: NodeId) -> String {
+    pub(super) fn id(&self, node: NodeId) -> String {
         let cluster = self.routing.cluster.unwrap_or_default();
         format!("{cluster}{:08x}", node.0)
     }
@@ -116,7 +61,7 @@ impl Places<'_> {
         shard.leader.or_else(|| shard.replicas.first().copied())
     }
 
-    fn slots(&self) -> Output {
+    pub(super) fn slots(&self) -> Output {
         let mut ranges = Vec::new();
         for shard in &self.routing.shards {
             let Some(place) = self.leader(shard).and_then(|node| self.place(node)) else {
@@ -132,7 +77,7 @@ impl Places<'_> {
         Output::List(ranges)
     }
 
-    fn shards(&self) -> Output {
+    pub(super) fn shards(&self) -> Output {
         let shards = self.routing.shards.iter().map(|shard| {
             let ends = shard.slots.iter().flat_map(|range| [range.start(), range.end()]);
             let ends = ends.map(|slot| Output::Integer(slot.number().into())).collect();
@@ -154,7 +99,7 @@ impl Places<'_> {
     }
 
     /// Returns a line for each node: id, address, flags, what it follows, times, epoch, link, slots.
-    fn nodes(&self, me: Option<NodeId>) -> String {
+    pub(super) fn nodes(&self, me: Option<NodeId>) -> String {
         let mut lines = String::new();
         for (node, _) in &self.routing.nodes {
             let Some(Place { id, host, port }) = self.place(*node) else { continue };
@@ -176,7 +121,7 @@ impl Places<'_> {
         lines
     }
 
-    fn info(&self) -> String {
+    pub(super) fn info(&self) -> String {
         let ranges = self.routing.shards.iter().flat_map(|shard| &shard.slots);
         let slots: u32 =
             ranges.map(|range| u32::from(range.end().number() - range.start().number()) + 1).sum();

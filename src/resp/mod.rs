@@ -3,7 +3,9 @@
 //! ```text
 //!   connection   bytes -> commands -> replies -> bytes       one task per client
 //!     parser       bytes -> arguments
-//!     session      connection state, and the commands handled there: HELLO, CLIENT
+//!     wire         the socket and its buffers
+//!     dispatch     decides how each command runs
+//!     session      the connection's state
 //!     transaction  WATCH, MULTI, EXEC
 //!     pipeline     operations of `steadfast_state::commands` -> replies, in order
 //!       batch      one shard's commands in one request
@@ -16,14 +18,9 @@
 //!     wait_queues  blocked clients, in arrival order
 //!     capacity     memory budgets for requests, replies and open transactions
 //!     stats        call counts and latencies: SLOWLOG, LATENCY
-//!   connection_commands  the commands that are not data operations
-//!     about        COMMAND, CONFIG
-//!     acl          ACL; permissions has what each command requires
-//!     functions    FUNCTION
-//!     info         INFO
-//!     keys         DBSIZE, RANDOMKEY, FLUSHALL
-//!     scan         SCAN, KEYS
 //!     cluster      the slot map for cluster clients
+//!   commands     the table of the commands that are not data operations, and their handlers
+//!     command      how one is declared, checked and run
 //! ```
 
 use std::io::Write;
@@ -40,35 +37,31 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::access::Gate;
 use crate::memory::Memory;
 use crate::tls::{self, Stream, Tls};
-pub(crate) use acl::command_rule;
 use clients::Client;
 pub(crate) use cluster::Cluster;
+pub(crate) use commands::command_rule;
 use port::Port;
 
-mod about;
-mod acl;
 mod batch;
 mod capacity;
 mod clients;
 mod cluster;
+mod command;
+mod commands;
 mod connection;
-mod connection_commands;
-mod functions;
-mod info;
-mod keys;
+mod dispatch;
 mod parser;
-mod permissions;
 mod pipeline;
 mod pop;
 mod port;
 mod reply;
-mod scan;
 mod session;
 mod split;
 mod stats;
 mod subscriptions;
 mod transaction;
 mod wait_queues;
+mod wire;
 
 /// Most connections, if the file descriptor limit allows. Further ones get an error.
 pub(crate) const CONNECTIONS_MAX: u32 = 10_000;

@@ -28,11 +28,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::clients::{Client, Disconnected};
-use super::connection::Wire;
 use super::parser::memory_bytes;
 use super::port::Port;
 use super::session::Session;
 use super::wait_queues::Place;
+use super::wire::Wire;
 
 /// Pause before a rejected pop is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -262,7 +262,7 @@ impl Pop {
             if let Some(event) = event? {
                 break event;
             }
-            session.write_replies(wire);
+            session.write_replies(&mut wire.answers);
             place.step_aside(wire.send(0)).await?;
         };
         Ok(self.client.leave_wait().map_or(event, Event::Ended))

@@ -5,6 +5,7 @@ use std::io::{self, IoSlice};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_raft::node::api::{Refusal, RequestError};
+use steadfast_state::commands::args::echoed;
 use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -264,6 +265,18 @@ pub(super) fn text(text: &str) -> Output {
 /// Returns a count reply.
 pub(super) fn count(count: impl TryInto<i64>) -> Output {
     Output::Integer(count.try_into().unwrap_or(i64::MAX))
+}
+
+/// Returns Redis's error for a subcommand with more than its optional arguments.
+pub(super) fn too_many_for(name: &str, word: &[u8]) -> Failure {
+    let word = echoed(word);
+    format!("unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP.").into()
+}
+
+/// Returns its short form, for a command that has no help.
+pub(super) fn unknown_or_wrong_arity(word: &[u8]) -> Failure {
+    let word = word.to_ascii_uppercase();
+    format!("unknown subcommand or wrong number of arguments for '{}'", word.escape_ascii()).into()
 }
 
 /// Whether a reply says that its command was certainly not applied.

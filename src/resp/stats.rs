@@ -5,7 +5,6 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_state::commands::args::SYNTAX_ERROR;
 use steadfast_state::commands::args::integer;
 use steadfast_state::commands::{Failure, OPERATIONS, Operation};
 use steadfast_state::entry::call::{Call, Output};
@@ -191,62 +190,46 @@ impl Stats {
         }
     }
 
-    /// Answers `SLOWLOG`.
-    pub(super) fn slow_log(&mut self, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
-        match (what.to_ascii_uppercase().as_slice(), words) {
-            (b"GET", []) => Ok(self.slowest(10)),
-            (b"GET", [count]) => {
-                let count = integer(count).filter(|count| -1 <= *count);
-                let count = count.ok_or("count should be greater than or equal to -1")?;
-                Ok(self.slowest(usize::try_from(count).unwrap_or(usize::MAX)))
-            }
-            (b"LEN", []) => Ok(count(self.slow.len())),
-            (b"RESET", []) => {
-                self.slow.clear();
-                Ok(Output::Done)
-            }
-            _ => Err(SYNTAX_ERROR),
-        }
+    /// Returns the latest slow commands: 10, or as many as asked for.
+    pub(super) fn slow_log(&self, count: Option<&Bytes>) -> Result<Output, Failure> {
+        let count = count.map_or(Some(10), |count| integer(count)).filter(|count| -1 <= *count);
+        let count = count.ok_or("count should be greater than or equal to -1")?;
+        let latest = self.slow.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
+        Ok(Output::List(latest.map(Slow::shown).collect()))
     }
 
-    fn slowest(&self, most: usize) -> Output {
-        Output::List(self.slow.iter().take(most).map(Slow::shown).collect())
+    pub(super) fn slow_log_len(&self) -> usize {
+        self.slow.len()
     }
 
-    /// Answers `LATENCY`.
-    pub(super) fn latency(&mut self, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
-        let is_it = |name: &Bytes| name.eq_ignore_ascii_case(EVENT.as_bytes());
-        let ms = |took: &Duration| count(took.as_millis());
-        match (what.to_ascii_uppercase().as_slice(), words) {
-            (b"LATEST", []) => Ok(Output::List(match self.spikes.back() {
-                Some((at, took)) => {
-                    vec![Output::List(vec![text(EVENT), count(*at), ms(took), ms(&self.longest)])]
-                }
-                None => Vec::new(),
-            })),
-            (b"HISTORY", [name]) => {
-                let spikes = self.spikes.iter().filter(|_| is_it(name));
-                let shown = spikes.map(|(at, took)| Output::List(vec![count(*at), ms(took)]));
-                Ok(Output::List(shown.collect()))
-            }
-            (b"RESET", names) => {
-                let is_meant = names.is_empty() || names.iter().any(is_it);
-                let is_there = is_meant && !self.spikes.is_empty();
-                if is_there {
-                    self.spikes.clear();
-                    self.longest = Duration::ZERO;
-                }
-                Ok(Output::Integer(is_there.into()))
-            }
-            (b"HISTOGRAM", names) => Ok(self.histograms(names)),
-            (b"GRAPH", [name]) if is_it(name) && !self.spikes.is_empty() => Ok(text(&self.graph())),
-            (b"GRAPH", [name]) => {
-                let name = name.escape_ascii();
-                Err(format!("No samples available for event '{name}'").into())
-            }
-            (b"DOCTOR", []) => Ok(text(&self.diagnosis())),
-            _ => Err(SYNTAX_ERROR),
+    pub(super) fn reset_slow_log(&mut self) -> Output {
+        self.slow.clear();
+        Output::Done
+    }
+
+    pub(super) fn latest_spike(&self) -> Output {
+        let longest = count(self.longest.as_millis());
+        let latest = self.spikes.back().map(|(at, took)| {
+            Output::List(vec![text(EVENT), count(*at), count(took.as_millis()), longest])
+        });
+        Output::List(latest.into_iter().collect())
+    }
+
+    pub(super) fn spikes(&self, event: &Bytes) -> Output {
+        let spikes = self.spikes.iter().filter(|_| is_event(event));
+        let shown =
+            spikes.map(|(at, took)| Output::List(vec![count(*at), count(took.as_millis())]));
+        Output::List(shown.collect())
+    }
+
+    /// Returns how many of these events, or of all, had spikes.
+    pub(super) fn reset_spikes(&mut self, events: &[Bytes]) -> Output {
+        let resets = (events.is_empty() || events.iter().any(is_event)) && !self.spikes.is_empty();
+        if resets {
+            self.spikes.clear();
+            self.longest = Duration::ZERO;
         }
+        Output::Integer(resets.into())
     }
 
     /// Returns the commands that were called, with their client-facing names.
@@ -256,7 +239,7 @@ impl Stats {
         counted.map(|(operation, counted)| (operation.name.to_ascii_lowercase(), counted))
     }
 
-    fn histograms(&self, names: &[Bytes]) -> Output {
+    pub(super) fn histograms(&self, names: &[Bytes]) -> Output {
         let is_meant = |asked: &str| {
             names.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(asked.as_bytes()))
         };
@@ -270,17 +253,20 @@ impl Stats {
     }
 
     /// Draws a line for each recent spike.
-    fn graph(&self) -> String {
+    pub(super) fn graph(&self, event: &Bytes) -> Result<Output, Failure> {
+        if !is_event(event) || self.spikes.is_empty() {
+            return Err(format!("No samples available for event '{}'", event.escape_ascii()).into());
+        }
         let width = |took: Duration| 40 * took.as_millis() / self.longest.as_millis().max(1);
         let mut lines = String::new();
         for (at, took) in self.spikes.iter().rev().take(20) {
             let bar = "#".repeat(usize::try_from(width(*took)).unwrap_or(40).max(1));
             writeln!(lines, "{at} {:>7} ms {bar}", took.as_millis()).expect("a text takes all");
         }
-        lines
+        Ok(text(&lines))
     }
 
-    fn diagnosis(&self) -> String {
+    pub(super) fn diagnosis(&self) -> String {
         let late_ms = self.settings.late_ms;
         let (Some((first, _)), Some((last, took))) = (self.spikes.front(), self.spikes.back())
         else {
@@ -372,6 +358,10 @@ impl Slow {
     }
 }
 
+fn is_event(name: &Bytes) -> bool {
+    name.eq_ignore_ascii_case(EVENT.as_bytes())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -388,12 +378,9 @@ mod tests {
         Call { operation, words: vec![Bytes::from_static(b"k")] }
     }
 
-    fn asked(stats: &mut Stats, what: &str) -> String {
-        let mut words = what.split_whitespace().map(|word| Bytes::copy_from_slice(word.as_bytes()));
-        let first = words.next().expect("a word");
-        let answer = stats.latency(&first, &words.collect::<Vec<_>>());
+    fn shown(reply: &Output) -> String {
         let mut answers = super::super::reply::Answers::default();
-        answers.put(&answer.unwrap_or_else(Output::from), super::super::reply::Protocol::Resp2);
+        answers.put(reply, super::super::reply::Protocol::Resp2);
         answers.text()
     }
 
@@ -403,15 +390,18 @@ mod tests {
         for (at_ms, took_ms) in [(5_000, 99), (6_000, 100), (6_900, 300), (8_000, 200)] {
             stats.took(&[call("GET")], &client, at_ms, Duration::from_millis(took_ms));
         }
-        assert_eq!(asked(&mut stats, "LATEST"), "*1 *4 $7 command :8 :200 :300");
-        assert_eq!(asked(&mut stats, "HISTORY command"), "*2 *2 :6 :300 *2 :8 :200");
-        assert!(asked(&mut stats, "GRAPH command").contains("8 200 ms ####"));
-        assert!(asked(&mut stats, "DOCTOR").contains("300 ms at most, and 200 ms"));
-        assert_eq!(asked(&mut stats, "RESET fork"), ":0");
-        assert_eq!(asked(&mut stats, "RESET"), ":1");
-        assert_eq!(asked(&mut stats, "LATEST"), "*0");
+        assert_eq!(shown(&stats.latest_spike()), "*1 *4 $7 command :8 :200 :300");
+        assert_eq!(shown(&stats.spikes(&EVENT.into())), "*2 *2 :6 :300 *2 :8 :200");
+        assert!(
+            shown(&stats.graph(&EVENT.into()).unwrap_or_else(Output::from))
+                .contains("8 200 ms ####")
+        );
+        assert!(stats.diagnosis().contains("300 ms at most, and 200 ms"));
+        assert_eq!(shown(&stats.reset_spikes(&["fork".into()])), ":0");
+        assert_eq!(shown(&stats.reset_spikes(&[])), ":1");
+        assert_eq!(shown(&stats.latest_spike()), "*0");
         assert_eq!(
-            asked(&mut stats, "GRAPH command"),
+            shown(&stats.graph(&EVENT.into()).unwrap_or_else(Output::from)),
             "-ERR No samples available for event 'command'"
         );
     }
@@ -422,7 +412,7 @@ mod tests {
         for us in [0, 1, 2, 3, 4, 5, u64::MAX] {
             stats.took(&[call("GET"), call("SET")], &client, 0, Duration::from_micros(us));
         }
-        let histogram = asked(&mut stats, "HISTOGRAM get x");
+        let histogram = shown(&stats.histograms(&["get".into(), "x".into()]));
         let expected = "*2 $3 get *4 $5 calls :7 $14 histogram_usec \
                         *10 :1 :2 :2 :3 :4 :5 :8 :6 :2147483648 :7";
         assert_eq!(histogram, expected);
@@ -455,7 +445,7 @@ mod tests {
         assert_eq!(stats.settings().set(b"SLOWLOG-MAX-LEN", b"2"), Some(()));
         assert_eq!((slow(&mut stats, 0), slow(&mut stats, 0)), (2, 2));
         assert_eq!(stats.settings().set(b"slowlog-log-slower-than", b"-1"), Some(()));
-        assert_eq!(stats.slow_log(b"reset", &[]), Ok(Output::Done));
+        assert_eq!(stats.reset_slow_log(), Output::Done);
         assert_eq!(slow(&mut stats, 1 << 40), 0);
         for (name, value) in [("slowlog-max-len", "-1"), ("slowlog-max-len", "x"), ("save", "1")] {
             assert_eq!(stats.settings().set(name.as_bytes(), value.as_bytes()), None);

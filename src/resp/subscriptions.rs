@@ -13,29 +13,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::pubsub::{Delivery, Interest, Message, Subscriber};
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
 use super::capacity::SMALL_BYTES;
 use super::clients::{Client, Disconnected};
-use super::connection::Wire;
 use super::port::Port;
 use super::reply::{Answers, Protocol, count};
+use super::wire::Wire;
 
 /// How often the rights of a subscriber without messages are checked.
 const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The commands that change subscriptions: name, kind of argument, and whether they subscribe.
-const CHANGES: [(&str, Interest, bool); 6] = [
-    ("subscribe", Interest::Channel, true),
-    ("psubscribe", Interest::Pattern, true),
-    ("ssubscribe", Interest::ShardChannel, true),
-    ("unsubscribe", Interest::Channel, false),
-    ("punsubscribe", Interest::Pattern, false),
-    ("sunsubscribe", Interest::ShardChannel, false),
-];
 
 /// What a connection has subscribed to.
 #[derive(Debug)]
@@ -51,19 +40,10 @@ pub(super) struct Subscriptions {
 /// A command that changes them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Change {
-    name: &'static str,
-    interest: Interest,
-    adds: bool,
-}
-
-impl Change {
-    /// Parses a subscription command, if it is one and names what to subscribe to.
-    pub(super) fn asked(words: &[Bytes]) -> Option<Self> {
-        let mut changes = CHANGES.into_iter();
-        let (name, interest, adds) =
-            changes.find(|(name, ..)| words[0].eq_ignore_ascii_case(name.as_bytes()))?;
-        (!adds || 1 < words.len()).then_some(Self { name, interest, adds })
-    }
+    /// As its replies have it, in lower case.
+    pub(super) name: &'static str,
+    pub(super) interest: Interest,
+    pub(super) adds: bool,
 }
 
 impl Subscriptions {
@@ -196,68 +176,4 @@ impl Subscriptions {
 
 fn word(word: &'static str) -> Output {
     Output::Bytes(Bytes::from_static(word.as_bytes()))
-}
-
-/// Answers `PUBLISH` and `SPUBLISH`.
-pub(super) async fn publish(
-    port: &Port,
-    name: &[u8],
-    channel: &[u8],
-    payload: &[u8],
-) -> Result<Output, Failure> {
-    let to = if name.eq_ignore_ascii_case(b"SPUBLISH") {
-        Interest::ShardChannel
-    } else {
-        Interest::Channel
-    };
-    let published = port.node.publish(to, channel, payload).await;
-    published.map(count).map_err(|error| Failure::from(error.to_string()))
-}
-
-/// Answers `PUBSUB`, as if only the channels of the caller were there.
-pub(super) async fn survey(node: &Node, what: &[u8], words: &[Bytes]) -> Result<Output, Failure> {
-    let rights = node.rights()?;
-    let is_own = |name: &Bytes| rights.as_ref().is_none_or(|it| it.may_receive(name, b""));
-    let (interest, asks_counts) = match (what.to_ascii_uppercase().as_slice(), words) {
-        (b"NUMPAT", []) => {
-            return Ok(count(
-                node.listened(Interest::Pattern, b"*").await.into_iter().filter(is_own).count(),
-            ));
-        }
-        (b"CHANNELS", [] | [_]) => (Interest::Channel, false),
-        (b"SHARDCHANNELS", [] | [_]) => (Interest::ShardChannel, false),
-        (b"NUMSUB", _) => (Interest::Channel, true),
-        (b"SHARDNUMSUB", _) => (Interest::ShardChannel, true),
-        (b"NUMPAT", _) => {
-            return Err(Failure::new(
-                FailureKind::WrongArity,
-                "wrong number of arguments for 'pubsub|numpat' command",
-            ));
-        }
-        (b"CHANNELS" | b"SHARDCHANNELS", _) => {
-            let what = what.escape_ascii();
-            let why = Failure::new(
-                FailureKind::UnknownSubcommand,
-                format!("unknown subcommand or wrong number of arguments for '{what}'"),
-            );
-            return Err(why);
-        }
-        _ => {
-            let what = what.escape_ascii();
-            return Err(Failure::new(
-                FailureKind::UnknownSubcommand,
-                format!("unknown subcommand '{what}'"),
-            ));
-        }
-    };
-    if !asks_counts {
-        let pattern = words.first().map_or(&b"*"[..], |pattern| pattern);
-        let names = node.listened(interest, pattern).await;
-        return Ok(Output::List(names.into_iter().filter(is_own).map(Output::Bytes).collect()));
-    }
-    let counts = node.listeners(interest, words).await;
-    let named = words.iter().zip(counts).map(|(name, listeners)| {
-        [Output::Bytes(name.clone()), count(if is_own(name) { listeners } else { 0 })]
-    });
-    Ok(Output::List(named.flatten().collect()))
 }

@@ -8,16 +8,13 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::{CROSSSLOT, Transacted};
-use steadfast_state::commands::args::Arity;
-use steadfast_state::commands::{Failure, FailureKind, Keys, Operation};
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::request::Condition;
 use tokio::time::Instant;
 
-use super::about;
 use super::batch::reply_bytes_max;
 use super::capacity::Reservation;
-use super::connection_commands::ConnectionCommand;
 use super::parser::memory_bytes;
 use super::port::Port;
 
@@ -130,14 +127,6 @@ impl Transaction {
         }
     }
 
-    /// Records that a command was refused before it could run or be queued.
-    pub(super) fn refused(&mut self, name: &[u8], words: &[Bytes]) {
-        self.abort();
-        if name.eq_ignore_ascii_case(b"WATCH") {
-            self.watch_failed(words);
-        }
-    }
-
     /// Returns the room that the watched keys leave in a log entry.
     fn calls_bytes_max(&self) -> usize {
         limits::TRANSACTION_BYTES_MAX
@@ -164,17 +153,14 @@ impl Transaction {
     }
 
     /// Answers `WATCH`.
-    pub(super) async fn watch(&mut self, port: &Port, keys: &[Bytes]) -> Output {
-        if let Err(failed) = self.add_watched(port, keys).await {
-            self.watch_failed(keys);
-            return failed.into();
-        }
+    pub(super) async fn watch(&mut self, port: &Port, keys: &[Bytes]) -> Result<(), Failure> {
+        self.add_watched(port, keys).await.inspect_err(|_| self.watch_failed(keys))?;
         if self.failed_watches != FailedWatches::None
             && self.failed_watches == FailedWatches::One(hash(keys))
         {
             self.failed_watches = FailedWatches::None;
         }
-        Output::Done
+        Ok(())
     }
 
     async fn add_watched(&mut self, port: &Port, keys: &[Bytes]) -> Result<(), Failure> {
@@ -201,43 +187,14 @@ impl Transaction {
         Ok(())
     }
 
-    fn watch_failed(&mut self, keys: &[Bytes]) {
+    pub(super) fn watch_failed(&mut self, keys: &[Bytes]) {
         let this = FailedWatches::One(hash(keys));
         let is_only = [FailedWatches::None, this].contains(&self.failed_watches);
         self.failed_watches = if is_only { this } else { FailedWatches::Several };
     }
 
-    /// Queues a command of the open transaction.
-    pub(super) fn enqueue(&mut self, port: &Port, words: &[Bytes]) -> Result<Output, Failure> {
-        let queued = self.try_enqueue(port, words);
-        queued.inspect_err(|_| self.abort()).map(|()| Output::Status("QUEUED".into()))
-    }
-
-    fn try_enqueue(&mut self, port: &Port, words: &[Bytes]) -> Result<(), Failure> {
-        if is_publish(&words[0])
-            && words.get(1).is_some_and(|it| limits::CHANNEL_BYTES_MAX < it.len())
-        {
-            // It would fail only after the other commands have run.
-            return Err("the channel's name is too long".into());
-        }
-        if let Some(own) = ConnectionCommand::named(&words[0])
-            && !is_for_later(words)
-            && Arity::of(own.words).allows(words.len() - 1)
-        {
-            let name = own.name.to_ascii_lowercase();
-            let why =
-                format!("'{name}' cannot be part of a transaction here; send it without MULTI");
-            return Err(why.into());
-        }
-        // Slices would pin whole read buffers.
-        let copy = |words: &[Bytes]| words.iter().map(|it| Bytes::copy_from_slice(it)).collect();
-        let call = (!is_for_later(words)).then(|| port.node.parse(&words[0], copy(&words[1..])));
-        // The connection answers such a command, too: with its error.
-        let call = call.filter(|call| !call.as_ref().is_err_and(|why| fails_at_exec(words, why)));
-        let call = call.transpose().map_err(|why| match Operation::named(&words[0]) {
-            Some(_) => why,
-            None => about::unanswered(port, words),
-        })?;
+    /// Queues a command of the open transaction: its call, or else its words for the connection to answer.
+    pub(super) fn enqueue(&mut self, call: Option<Call>, words: &[Bytes]) -> Result<(), Failure> {
         let calls_bytes_max = self.calls_bytes_max();
         let queue = self.queue.as_mut().ok_or("there is no transaction")?;
         if queue.aborted.is_some() {
@@ -251,12 +208,12 @@ impl Transaction {
         }
         queue.memory_bytes += memory_bytes(call.as_ref().map_or(words, |call| &call.words));
         if call.is_some() && is_fcall(&words[0]) {
-            queue.functions.push((queue.calls.len(), copy(&words[..2])));
+            queue.functions.push((queue.calls.len(), copied(&words[..2])));
             queue.memory_bytes += memory_bytes(&words[..2]);
         }
         match call {
             Some(call) => queue.calls.push(call),
-            None => queue.own.push((place, copy(words))),
+            None => queue.own.push((place, copied(words))),
         }
         Ok(())
     }
@@ -326,41 +283,17 @@ fn reload_functions(
     Ok(())
 }
 
-pub(super) fn is_fcall(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(b"FCALL") || name.eq_ignore_ascii_case(b"FCALL_RO")
+/// Copies words that are kept: slices would pin whole read buffers.
+pub(super) fn copied(words: &[Bytes]) -> Vec<Bytes> {
+    words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
 }
 
-pub(super) fn is_publish(name: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(b"PUBLISH") || name.eq_ignore_ascii_case(b"SPUBLISH")
+pub(super) fn is_fcall(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"FCALL") || name.eq_ignore_ascii_case(b"FCALL_RO")
 }
 
 fn hash(keys: &[Bytes]) -> u64 {
     let mut hasher = DefaultHasher::new();
     keys.hash(&mut hasher);
     hasher.finish()
-}
-
-/// Whether a command in a transaction can run after the others: it neither changes nor returns keys.
-fn is_for_later(words: &[Bytes]) -> bool {
-    matches!(
-        (words[0].to_ascii_uppercase().as_slice(), words.len() - 1),
-        (b"DBSIZE" | b"READONLY" | b"READWRITE" | b"ROLE" | b"TIME" | b"UNWATCH", 0)
-            | (b"PING", 0 | 1)
-            | (b"ECHO" | b"SELECT", 1)
-            | (b"PUBLISH" | b"SPUBLISH" | b"WAIT", 2)
-            | (b"COMMAND" | b"INFO", _)
-            | (b"ACL" | b"FUNCTION", 1..)
-            | (b"CLIENT" | b"CONFIG" | b"LATENCY" | b"PUBSUB" | b"SCRIPT" | b"SLOWLOG", 1..)
-    )
-}
-
-/// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
-/// here, as for a limit, must abort the transaction instead: its client counts on all of it.
-fn fails_at_exec(words: &[Bytes], why: &Failure) -> bool {
-    use FailureKind::{InvalidArgument, Syntax, WrongArity};
-    let has_arity = |(_, operation): (u16, &Operation)| {
-        operation.keys != Keys::NONE && Arity::of(operation.words).allows(words.len() - 1)
-    };
-    Operation::named(&words[0]).is_some_and(has_arity)
-        && matches!(why.kind(), Syntax | WrongArity | InvalidArgument)
 }

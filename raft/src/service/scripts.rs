@@ -9,8 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_lua::library;
-use steadfast_state::commands::script::{FCALL, FCALL_RO};
-use steadfast_state::commands::{Failure, FailureKind, Operation};
+use steadfast_state::commands::args::{wrong_arity, wrong_number_for};
+use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
+use steadfast_state::commands::{Failure, Operation};
 use steadfast_state::entry::call::{Call, Output};
 
 use crate::service::Node;
@@ -100,10 +101,7 @@ impl Node {
     /// Answers `SCRIPT`, which is about the scripts that this node remembers.
     pub fn script(&self, words: &[Bytes]) -> Result<Output, Failure> {
         let [what, words @ ..] = words else {
-            return Err(Failure::new(
-                FailureKind::WrongArity,
-                "wrong number of arguments for 'script' command",
-            ));
+            return Err(wrong_arity("SCRIPT"));
         };
         let mut known = self.inner.scripts.known();
         match (what.to_ascii_uppercase().as_slice(), words) {
@@ -123,23 +121,13 @@ impl Node {
                 *known = Known::default();
                 Ok(Output::Done)
             }
-            // Each ends by itself, soon.
-            (b"KILL", []) => Err(Failure::custom("NOTBUSY No scripts in execution right now.")),
+
+            (b"KILL", []) => Err(NOT_BUSY),
             (b"HELP", []) => {
                 let lines = HELP.iter().map(|line| Output::Status((*line).into()));
                 Ok(Output::List(lines.collect()))
             }
-            (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => {
-                let what = what.to_ascii_lowercase();
-                let why = Failure::new(
-                    FailureKind::WrongArity,
-                    format!(
-                        "wrong number of arguments for 'script|{}' command",
-                        what.escape_ascii()
-                    ),
-                );
-                Err(why)
-            }
+            (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => Err(wrong_number_for("SCRIPT", what)),
             _ => {
                 Err(format!("unknown subcommand '{}'. Try SCRIPT HELP.", what.escape_ascii())
                     .into())

@@ -50,10 +50,7 @@ kinds! {
     Custom = "",
 
     // No text is parsed as one of these: only the node that raises them acts on them, and no script can forge them.
-    /// An option is unknown, or conflicts with another.
-    Syntax = "ERR ",
-    /// There is no such subcommand.
-    UnknownSubcommand = "ERR ",
+
     /// There are too few arguments, or too many.
     WrongArity = "ERR ",
     /// An argument that Redis rejects too, but not before the command runs.

@@ -5,8 +5,7 @@ use steadfast_state::permissions::{Need, Permission};
 
 use super::*;
 use crate::access::tests::{CALLERS, TOKEN, allowed, check_table, with_users};
-use crate::resp::connection_commands::ConnectionCommand;
-use crate::resp::permissions;
+use crate::resp::commands::COMMANDS;
 
 fn with_locked_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
     with_users(shards, async |node, gate| {
@@ -37,7 +36,7 @@ impl Client {
 /// Returns each form of a command that has a permission of its own: its name, words with the key `app:k`, and that.
 fn forms(permission: Permission) -> Vec<(String, &'static str, Permission)> {
     let name = permission.name;
-    let Some(own) = ConnectionCommand::named(name.as_bytes()) else {
+    let Some(own) = COMMANDS.named(name.as_bytes()) else {
         let words = match Operation::named(name.as_bytes()).unwrap().1.keys {
             Keys { after_streams: true, .. } => "STREAMS app:k 0",
             Keys { counted: 1, .. } => "1 app:k",
@@ -48,7 +47,7 @@ fn forms(permission: Permission) -> Vec<(String, &'static str, Permission)> {
     };
     if own.permission(b"nosuch") != permission {
         let form = |it: &str| (format!("{name} {it}"), "", own.permission(it.as_bytes()));
-        return own.subcommands().map(form).collect();
+        return own.subcommand_names().map(form).collect();
     }
     let words = match name {
         "HELLO" => "2 AUTH reader reader",
@@ -63,7 +62,7 @@ fn forms(permission: Permission) -> Vec<(String, &'static str, Permission)> {
 fn every_command_is_allowed_or_refused_as_declared() {
     with_locked_port(1, async |port| {
         let mut table = Vec::new();
-        for (name, words, permission) in permissions::all().flat_map(forms) {
+        for (name, words, permission) in COMMANDS.permissions().flat_map(forms) {
             let mut seen = [false; 5];
             for (caller, seen) in CALLERS.into_iter().zip(&mut seen) {
                 let client = match caller {

@@ -26,6 +26,7 @@ use crate::memory::Memory;
 
 mod access;
 mod channels;
+mod commands;
 mod crowds;
 mod memory;
 mod pipelines;

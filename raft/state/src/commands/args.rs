@@ -268,11 +268,7 @@ impl<'a> Args<'a> {
 
     /// Returns the arity error.
     pub fn wrong_number(&self) -> Failure {
-        let name = self.name();
-        Failure::new(
-            FailureKind::WrongArity,
-            format!("wrong number of arguments for '{name}' command"),
-        )
+        wrong_arity(self.operation.name)
     }
 
     /// Returns the error for an invalid expiry.
@@ -286,7 +282,7 @@ impl<'a> Args<'a> {
 }
 
 /// Redis's error for unknown or conflicting options.
-pub const SYNTAX_ERROR: Failure = Failure::fixed(FailureKind::Syntax, "syntax error");
+pub const SYNTAX_ERROR: Failure = Failure::invalid("syntax error");
 /// Its error for text that is not a 64-bit integer.
 pub const NOT_AN_INTEGER: Failure = Failure::invalid("value is not an integer or out of range");
 
@@ -336,16 +332,18 @@ pub fn echoed(word: &[u8]) -> Cow<'_, str> {
 
 /// Returns the error for a subcommand that the command lacks.
 pub fn unknown_subcommand(name: &str, word: &[u8]) -> Failure {
-    Failure::new(
-        FailureKind::UnknownSubcommand,
-        format!("unknown subcommand '{}'. Try {name} HELP.", echoed(word)),
-    )
+    format!("unknown subcommand '{}'. Try {name} HELP.", echoed(word)).into()
+}
+
+/// Returns the arity error of a command.
+pub fn wrong_arity(name: &str) -> Failure {
+    let why = format!("wrong number of arguments for '{}' command", name.to_ascii_lowercase());
+    Failure::new(FailureKind::WrongArity, why)
 }
 
 /// Returns the arity error of a subcommand.
 pub fn wrong_number_for(name: &str, word: &[u8]) -> Failure {
-    let both = format!("{name}|{}", echoed(word)).to_ascii_lowercase();
-    Failure::new(FailureKind::WrongArity, format!("wrong number of arguments for '{both}' command"))
+    wrong_arity(&format!("{name}|{}", echoed(word)))
 }
 
 /// Parses an integer in canonical form only: `+7` and `007` are rejected.

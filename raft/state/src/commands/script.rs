@@ -62,6 +62,8 @@ pub const FCALL_RO: Operation =
 
 /// Redis's error for an unknown script hash. Clients then send the source.
 pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Please use EVAL.");
+/// Its error for a request to kill a script: each ends by itself, soon.
+pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
 /// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
 pub const SLOW: Failure = Failure::fixed(FailureKind::Slow, "the script needs more time");
 /// Its error for commands not allowed in a script.

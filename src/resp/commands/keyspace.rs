@@ -1,24 +1,53 @@
-//! Commands that iterate over keys: `SCAN`, `KEYS`, and those about the keys of a slot.
+//! Commands about all keys: `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL`, and those about the keys of a slot.
 
+use crate::resp::command::{HandlerResult, Invocation, is_word};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
-use steadfast_raft::node::api::{Listed, RequestError};
+use steadfast_raft::node::api::Listed;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::cursors::ScanError;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::args::{self, NOT_AN_INTEGER, SYNTAX_ERROR, integer};
 use steadfast_state::commands::pattern::{literal_prefix, matches};
+use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
+use tokio::time::Instant;
 
-use super::reply::{count, failure, text};
+use crate::resp::reply::{count, failure, text};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
 const KEYS_MAX: usize = 100_000;
 const KEYS_BYTES_MAX: usize = 16 << 20;
 
-/// Answers `SCAN`.
-pub(super) async fn scan(node: &Node, cursor: &[u8], options: &[Bytes]) -> Result<Output, Failure> {
+pub(super) async fn count_keys(it: Invocation<'_>) -> HandlerResult {
+    let port = &it.session.port;
+    let keys = port.node.count_keys(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+    keys.map(count).map_err(|error| port.failure(&error, None, false))
+}
+
+pub(super) async fn random_key(it: Invocation<'_>) -> HandlerResult {
+    let port = &it.session.port;
+    let key = port.node.any_key(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+    Ok(key.map_err(|error| port.failure(&error, None, false))?.map_or(Output::Nil, Output::Bytes))
+}
+
+pub(super) async fn flush(it: Invocation<'_>) -> HandlerResult {
+    let is_mode = |arg: &Bytes| is_word(arg, "SYNC") || is_word(arg, "ASYNC");
+    if 1 < it.args.len() || !it.args.iter().all(is_mode) {
+        return Err(SYNTAX_ERROR);
+    }
+    let deadline = Instant::now() + limits::TIMEOUT_MAX;
+    // After any error, some keys may already be deleted.
+    let why = match it.session.port.node.delete_prefix(&Bytes::new(), deadline).await {
+        Ok(done) if done.complete => return Ok(Output::Done),
+        Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))
+}
+
+pub(super) async fn scan(it: Invocation<'_>) -> HandlerResult {
+    let (node, cursor, options) = (&it.session.login.node, &it.args[0], &it.args[1..]);
     let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
     let (options, rest) = options.as_chunks();
     for [option, value] in options {
@@ -52,8 +81,8 @@ pub(super) async fn scan(node: &Node, cursor: &[u8], options: &[Bytes]) -> Resul
     Ok(Output::List(vec![text(&next.to_string()), Output::List(keys.collect())]))
 }
 
-/// Answers `KEYS`.
-pub(super) async fn matching(node: &Node, pattern: &[u8]) -> Result<Output, Failure> {
+pub(super) async fn keys(it: Invocation<'_>) -> HandlerResult {
+    let (node, pattern) = (&it.session.login.node, &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
     let walked = visit(node, literal_prefix(pattern), |key| {
         if matches(pattern, key) {
@@ -62,25 +91,21 @@ pub(super) async fn matching(node: &Node, pattern: &[u8]) -> Result<Output, Fail
         }
         keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
     });
-    match walked.await {
-        Ok(true) => Ok(sorted(keys)),
-        Ok(false) => Err("too many keys match; use SCAN".into()),
-        Err(error) => Err(failure(&error)),
-    }
+    if walked.await? { Ok(sorted(keys)) } else { Err("too many keys match; use SCAN".into()) }
 }
 
 /// Answers `CLUSTER COUNTKEYSINSLOT`.
-pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> Output {
+pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> HandlerResult {
     let mut found = 0_u64;
     let walked = visit(node, b"", |key| {
         found += u64::from(Slot::of_bytes(key) == slot);
         true
     });
-    walked.await.map_or_else(|error| failure(&error).into(), |_| count(found))
+    walked.await.map(|_| count(found))
 }
 
 /// Answers `CLUSTER GETKEYSINSLOT`.
-pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> Output {
+pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> HandlerResult {
     let mut keys = Vec::new();
     let walked = visit(node, b"", |key| {
         if keys.len() < keys_max && Slot::of_bytes(key) == slot {
@@ -88,7 +113,7 @@ pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> Ou
         }
         keys.len() < keys_max
     });
-    walked.await.map_or_else(|error| failure(&error).into(), |_| sorted(keys))
+    walked.await.map(|_| sorted(keys))
 }
 
 /// Calls `see` with each key that has `prefix`, while it returns true. Returns whether it saw all.
@@ -96,10 +121,11 @@ async fn visit(
     node: &Node,
     prefix: &[u8],
     mut see: impl FnMut(&[u8]) -> bool,
-) -> Result<bool, RequestError> {
-    let mut walk = node.walk(prefix).await?;
+) -> Result<bool, Failure> {
+    let mut walk = node.walk(prefix).await.map_err(|error| failure(&error))?;
     while walk.position().is_some() {
-        if !walk.next(limits::PAGE_KEYS_MAX).await?.iter().all(|listed| see(&listed.key)) {
+        let page = walk.next(limits::PAGE_KEYS_MAX).await.map_err(|error| failure(&error))?;
+        if !page.iter().all(|listed| see(&listed.key)) {
             return Ok(false);
         }
         // A page from a replica here may be read without a pause.

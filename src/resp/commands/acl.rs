@@ -4,6 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::resp::command::CommandFlag::{Admin, Audit};
+use crate::resp::command::CommandHandler::{Async, Now};
+use crate::resp::command::{CommandTable, HandlerResult, Invocation, MANY, Subcommand, is_word};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, echoed, integer};
@@ -13,91 +16,99 @@ use steadfast_state::entry::call::Output;
 use steadfast_state::permissions::Need;
 use tokio::time::Instant;
 
-use super::permissions;
-use super::port::Port;
-use super::reply::{count, map, text};
 use crate::access::audit::Refused;
 use crate::access::edit::{self, Edit, EditError, UserEdit};
-use crate::access::{DEFAULT_USER, Login, secret};
+use crate::access::{DEFAULT_USER, secret};
+use crate::resp::port::Port;
+use crate::resp::reply::{count, map, text};
 
-/// Answers `ACL`.
-pub(super) async fn answer(
-    port: &Port,
-    login: &Login,
-    what: &[u8],
-    words: &[Bytes],
-) -> Result<Output, Failure> {
-    let list = |texts: Vec<String>| Output::List(texts.iter().map(|it| text(it)).collect());
-    Ok(match (what.to_ascii_uppercase().as_slice(), words) {
-        (b"WHOAMI", []) => login.actor.user.as_deref().map_or(Output::Nil, text),
-        (b"CAT", []) => list(groups().into_iter().map(str::to_owned).collect()),
-        (b"CAT", [asked]) => {
-            let group = format!("@{}", asked.to_ascii_lowercase().escape_ascii());
-            let named = permissions::all().filter(|it| it.is_named_by(&group));
-            let names: Vec<_> = named.map(|it| it.name.to_ascii_lowercase()).collect();
-            if names.is_empty() {
-                return Err(format!("Unknown category '{}'", echoed(asked)).into());
-            }
-            list(names)
-        }
-        (b"GENPASS", [] | [_]) => {
-            let bits = Some(number(words, 256)?).filter(|bits| (1..=4_096).contains(bits));
-            let bits = bits.ok_or("ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096")?;
-            let digits = secret::random::<512>().map(|byte| format!("{byte:02x}")).concat();
-            text(&digits[..bits.div_ceil(4)])
-        }
-        (b"USERS", []) => list(known(port)?.users.into_keys().collect()),
-        (b"LIST", []) => {
-            let users = known(port)?;
-            list(users.users.keys().map(|name| describe(&users, name)).collect())
-        }
-        (b"GETUSER", [name]) => {
-            let users = known(port)?;
-            users
-                .users
-                .get(&*String::from_utf8_lossy(name))
-                .map_or(Output::Nil, |it| shown(&users, it))
-        }
-        (b"DRYRUN", [name, command @ ..]) if !command.is_empty() => dry_run(port, name, command)?,
-        (b"SETUSER", [name, rules @ ..]) => {
-            set_user(port, login, name, rules).await.unwrap_or_else(|it| failure(port, &it))
-        }
-        (b"DELUSER", [_, ..]) => {
-            delete_users(port, login, words).await.unwrap_or_else(|it| failure(port, &it))
-        }
-        (b"LOG", [word]) if word.eq_ignore_ascii_case(b"RESET") => {
-            port.gate.audit.forget_recent();
-            Output::Done
-        }
-        (b"LOG", [] | [_]) => {
-            let (recent, now_ms) = (port.gate.audit.recent(), port.node.wall_ms());
-            Output::List(
-                recent.iter().take(number(words, 10)?).map(|it| logged(it, now_ms)).collect(),
-            )
-        }
-        // Each change is on disk before it is answered.
-        (b"SAVE", []) => Output::Done,
-        _ => {
-            return Err(Failure::new(
-                FailureKind::UnknownSubcommand,
-                "unknown subcommand or wrong number of arguments for 'ACL'",
-            ));
-        }
-    })
+pub(super) const SUBCOMMANDS: &[Subcommand] = &[
+    Subcommand("CAT", 0..=1, &[], Now(list_category)),
+    Subcommand(
+        "DELUSER",
+        1..=MANY,
+        &[Admin, Audit("ACL DELUSER")],
+        Async(|it| Box::pin(delete_users(it))),
+    ),
+    Subcommand("DRYRUN", 2..=MANY, &[Admin], Now(dry_run)),
+    Subcommand("GENPASS", 0..=1, &[], Now(generate_password)),
+    Subcommand("GETUSER", 1..=1, &[Admin], Now(get_user)),
+    Subcommand("LIST", 0..=0, &[Admin], Now(list_users)),
+    Subcommand("LOG", 0..=1, &[Admin, Audit("ACL LOG RESET")], Now(log)),
+    // Each change is on disk before it is answered.
+    Subcommand("SAVE", 0..=0, &[Admin], Now(|_| Ok(Output::Done))),
+    Subcommand(
+        "SETUSER",
+        1..=MANY,
+        &[Admin, Audit("ACL SETUSER")],
+        Async(|it| Box::pin(set_user(it))),
+    ),
+    Subcommand("USERS", 0..=0, &[Admin], Now(|it| Ok(list(known(&it.session.port)?.users.keys())))),
+    Subcommand("WHOAMI", 0..=0, &[], Now(who_am_i)),
+];
+
+fn list(texts: impl IntoIterator<Item: AsRef<str>>) -> Output {
+    Output::List(texts.into_iter().map(|it| text(it.as_ref())).collect())
+}
+
+fn who_am_i(it: Invocation<'_>) -> HandlerResult {
+    Ok(it.session.login.actor.user.as_deref().map_or(Output::Nil, text))
+}
+
+fn list_category(Invocation { table, args, .. }: Invocation<'_>) -> HandlerResult {
+    let [asked] = args else { return Ok(list(groups(table))) };
+    let group = format!("@{}", asked.to_ascii_lowercase().escape_ascii());
+    let named = table.permissions().filter(|it| it.is_named_by(&group));
+    let names: Vec<_> = named.map(|it| it.name.to_ascii_lowercase()).collect();
+    if names.is_empty() {
+        return Err(format!("Unknown category '{}'", echoed(asked)).into());
+    }
+    Ok(list(names))
+}
+
+fn generate_password(it: Invocation<'_>) -> HandlerResult {
+    let bits = Some(number(it.args, 256)?).filter(|bits| (1..=4_096).contains(bits));
+    let bits = bits.ok_or("ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096")?;
+    let digits = secret::random::<512>().map(|byte| format!("{byte:02x}")).concat();
+    Ok(text(&digits[..bits.div_ceil(4)]))
+}
+
+fn list_users(it: Invocation<'_>) -> HandlerResult {
+    let users = known(&it.session.port)?;
+    Ok(list(users.users.keys().map(|name| describe(&users, name))))
+}
+
+fn get_user(it: Invocation<'_>) -> HandlerResult {
+    let users = known(&it.session.port)?;
+    let user = users.users.get(&*String::from_utf8_lossy(&it.args[0]));
+    Ok(user.map_or(Output::Nil, |user| shown(&users, user)))
+}
+
+fn log(it: Invocation<'_>) -> HandlerResult {
+    let (audit, now_ms) = (&it.session.port.gate.audit, it.session.port.node.wall_ms());
+    if it.args.first().is_some_and(|arg| is_word(arg, "RESET")) {
+        audit.forget_recent();
+        return Ok(Output::Done);
+    }
+    let recent = audit.recent();
+    Ok(Output::List(
+        recent.iter().take(number(it.args, 10)?).map(|it| logged(it, now_ms)).collect(),
+    ))
 }
 
 /// Says whether a user may run a command.
-fn dry_run(port: &Port, name: &[u8], command: &[Bytes]) -> Result<Output, Failure> {
-    let users = known(port)?;
+fn dry_run(Invocation { session, table, args, .. }: Invocation<'_>) -> HandlerResult {
+    let (users, name, command) = (known(&session.port)?, &args[0], &args[1..]);
     let not_found =
         |what, word: &[u8]| Failure::from(format!("{what} '{}' not found", echoed(word)));
     let user = users.users.get(&*String::from_utf8_lossy(name));
     let user = user.ok_or_else(|| not_found("User", name))?;
-    permissions::all()
+    table
+        .permissions()
         .find(|it| command[0].eq_ignore_ascii_case(it.name.as_bytes()))
         .ok_or_else(|| not_found("Command", &command[0]))?;
     let rights = users.rights(user);
-    Ok(match permissions::check(&rights, command) {
+    Ok(match table.check(&rights, command) {
         Err(denied) if !rights.is_admin() => text(&denied.to_string()),
         Ok(()) | Err(_) => Output::Done,
     })
@@ -109,8 +120,8 @@ fn number(words: &[Bytes], default: usize) -> Result<usize, Failure> {
     Ok(usize::try_from(integer(word).ok_or(NOT_AN_INTEGER)?).unwrap_or(0))
 }
 
-fn groups() -> BTreeSet<&'static str> {
-    permissions::all().map(|it| it.category.name()).chain(["read", "write", "dangerous"]).collect()
+fn groups(table: CommandTable) -> BTreeSet<&'static str> {
+    table.permissions().map(|it| it.category.name()).chain(["read", "write", "dangerous"]).collect()
 }
 
 /// Returns the users that this node knows, `default` among them.
@@ -123,55 +134,49 @@ fn known(port: &Port) -> Result<Users, Failure> {
     Ok(users)
 }
 
-async fn set_user(
-    port: &Port,
-    login: &Login,
-    name: &[u8],
-    rules: &[Bytes],
-) -> Result<Output, EditError> {
+async fn set_user(Invocation { session, table, args, .. }: Invocation<'_>) -> HandlerResult {
+    let (port, name, rules) = (&session.port, &args[0], &args[1..]);
     // Report the rule's position, not its text: it may be a password missing its `>`.
     let parsed = rules.iter().zip(1..).map(|(rule, place)| {
-        parse(rule).map_err(|why| {
-            EditError::Invalid(format!("Error in ACL SETUSER modifier {place}: {why}"))
-        })
+        parse(table, rule).map_err(|why| format!("Error in ACL SETUSER modifier {place}: {why}"))
     });
     let (name, edits) = (&*String::from_utf8_lossy(name), parsed.collect::<Result<_, _>>()?);
     let edit = Edit::SetUser { name, starts_enabled: false, edits };
-    port.gate.edit(&login.node, &edit, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await?;
-    Ok(Output::Done)
+    let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
+    let edited = port.gate.edit(&session.login.node, &edit, deadline).await;
+    edited.map(|_| Output::Done).map_err(|error| failure(port, &error))
 }
 
-async fn delete_users(port: &Port, login: &Login, names: &[Bytes]) -> Result<Output, EditError> {
+async fn delete_users(it: Invocation<'_>) -> HandlerResult {
+    let (port, login) = (&it.session.port, &it.session.login);
     let mut deleted = 0;
-    for name in names {
+    for name in it.args {
         let (name, deadline) =
             (String::from_utf8_lossy(name), Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
         match port.gate.edit(&login.node, &Edit::DeleteUser(&name), deadline).await {
             Ok(_) => deleted += 1,
             Err(EditError::NotFound(..)) => {}
-            Err(error) if deleted == 0 => return Err(error),
+            Err(error) if deleted == 0 => return Err(failure(port, &error)),
             Err(error) => {
-                return Ok(Output::Failed(Failure::new(
-                    FailureKind::OutcomeUnknown,
-                    format!("{deleted} users are deleted, then: {error}"),
-                )));
+                let why = format!("{deleted} users are deleted, then: {error}");
+                return Err(Failure::new(FailureKind::OutcomeUnknown, why));
             }
         }
     }
     Ok(Output::Integer(deleted))
 }
 
-fn failure(port: &Port, error: &EditError) -> Output {
+fn failure(port: &Port, error: &EditError) -> Failure {
     match error {
-        EditError::Request(error) => port.failure(error, None, true).into(),
+        EditError::Request(error) => port.failure(error, None, true),
         EditError::Invalid(_) | EditError::NotFound(..) | EditError::InUse(_) => {
-            Output::Failed(error.to_string().into())
+            error.to_string().into()
         }
     }
 }
 
 /// Reads a rule of `ACL SETUSER`.
-fn parse(rule: &Bytes) -> Result<UserEdit, EditError> {
+fn parse(table: CommandTable, rule: &Bytes) -> Result<UserEdit, EditError> {
     let invalid = |why: &str| Err(EditError::Invalid(why.to_owned()));
     let rule = match (rule.first(), str::from_utf8(rule)) {
         (Some(b'>'), _) => return Ok(UserEdit::AddPassword(rule.slice(1..))),
@@ -182,7 +187,7 @@ fn parse(rule: &Bytes) -> Result<UserEdit, EditError> {
         (Some(b'('), _) => {
             return invalid("there are no selectors: give the user roles, by `steadfast user set`");
         }
-        (Some(b'+' | b'-'), Ok(rule)) => return commands(rule),
+        (Some(b'+' | b'-'), Ok(rule)) => return commands(table, rule),
         (Some(b'&'), Ok(rule)) => return channels(&rule[1..]),
         (_, Ok(rule)) => rule,
         (_, Err(_)) => return invalid("it is not UTF-8"),
@@ -203,8 +208,8 @@ fn parse(rule: &Bytes) -> Result<UserEdit, EditError> {
         "nopass" => invalid("every user needs a password or a token"),
         "allkeys" => keys("*", true),
         "allchannels" => channels("*"),
-        "allcommands" => commands("+@all"),
-        "nocommands" => commands("-@all"),
+        "allcommands" => commands(table, "+@all"),
+        "nocommands" => commands(table, "-@all"),
         "resetkeys" => {
             Ok(own(|it| (it.is_admin, it.read, it.write, it.watch) = Default::default()))
         }
@@ -239,11 +244,11 @@ fn channels(pattern: &str) -> Result<UserEdit, EditError> {
     Ok(own(move |grant| add(&mut grant.channels, &prefix)))
 }
 
-fn commands(rule: &str) -> Result<UserEdit, EditError> {
+fn commands(table: CommandTable, rule: &str) -> Result<UserEdit, EditError> {
     if rule.eq_ignore_ascii_case("+@admin") {
         return Ok(own(|grant| grant.is_admin = true));
     }
-    let rule = command_rule(rule)?;
+    let rule = command_rule(table, rule)?;
     Ok(own(move |grant| {
         // Rules do not restrict administrators, so removing a command revokes that status.
         grant.is_admin &= rule.starts_with('+');
@@ -264,18 +269,16 @@ fn prefix_of(pattern: &str) -> Result<String, EditError> {
 }
 
 /// Returns the stored form of a command rule, if it is valid. No sign means allow.
-pub(crate) fn command_rule(rule: &str) -> Result<String, EditError> {
+pub(super) fn command_rule(table: CommandTable, rule: &str) -> Result<String, EditError> {
     let sign = if rule.starts_with('-') { '-' } else { '+' };
     let name = rule.strip_prefix(sign).unwrap_or(rule).to_ascii_lowercase();
     let needs: BTreeSet<Need> = match name.split_once('|') {
-        Some((command, subcommand)) => {
-            permissions::of_subcommand(command, subcommand).into_iter().collect()
-        }
-        None => permissions::all().filter(|it| it.is_named_by(&name)).map(|it| it.need).collect(),
+        Some((command, subcommand)) => fixed_need(table, command, subcommand).into_iter().collect(),
+        None => table.permissions().filter(|it| it.is_named_by(&name)).map(|it| it.need).collect(),
     };
     let why = match (sign, needs.first(), needs.last()) {
         (_, None, _) => {
-            let groups: Vec<_> = groups().into_iter().collect();
+            let groups: Vec<_> = groups(table).into_iter().collect();
             format!(
                 "Unknown command or category name in ACL; there are @all, @{}",
                 groups.join(", @")
@@ -291,6 +294,14 @@ pub(crate) fn command_rule(rule: &str) -> Result<String, EditError> {
         _ => return Ok(format!("{sign}{name}")),
     };
     Err(EditError::Invalid(why))
+}
+
+/// Returns what a subcommand needs, if it is one that no rule can change.
+fn fixed_need(table: CommandTable, command: &str, subcommand: &str) -> Option<Need> {
+    let command = table.named(command.as_bytes())?;
+    command.subcommand_names().find(|it| it.eq_ignore_ascii_case(subcommand))?;
+    let need = command.permission(subcommand.as_bytes()).need;
+    matches!(need, Need::Login | Need::Admin).then_some(need)
 }
 
 /// Returns the keys, channels and commands of a grant, as rules.
@@ -360,11 +371,12 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
+    use crate::resp::commands::COMMANDS;
 
     fn grant_of<'a>(rules: impl Iterator<Item = &'a str>) -> Grant {
         let mut grant = Grant::default();
         for rule in rules {
-            if let Ok(UserEdit::Own(change)) = parse(&Bytes::from(rule.to_owned())) {
+            if let Ok(UserEdit::Own(change)) = parse(COMMANDS, &Bytes::from(rule.to_owned())) {
                 change(&mut grant);
             }
         }
@@ -387,7 +399,7 @@ mod tests {
             "~",
             "",
         ] {
-            assert!(parse(&Bytes::from(rule)).is_err(), "{rule}");
+            assert!(parse(COMMANDS, &Bytes::from(rule)).is_err(), "{rule}");
         }
         for less in ["-flushall", "resetkeys", "resetchannels"] {
             assert!(!grant_of(["+@admin", less].into_iter()).is_admin, "{less}");

@@ -9,9 +9,11 @@ use steadfast_codec::types::Epoch;
 use steadfast_raft::service::pubsub::Interest;
 use steadfast_state::entry::call::Output;
 
-use super::about::REDIS_VERSION;
-use super::port::Port;
-use super::reply::text;
+use crate::resp::port::Port;
+use crate::resp::reply::text;
+
+/// The Redis version that we report: clients use it to choose their commands.
+pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 /// Writes a section: lines of names and values.
 type Section = fn(&Port, &mut Lines);
