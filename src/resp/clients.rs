@@ -322,14 +322,14 @@ impl Client {
         }
     }
 
-    /// Waits until it is unblocked, and returns the reply. Fails if its connection must close.
-    pub(super) async fn wait_ended(&self) -> Result<Output, Disconnected> {
+    /// Waits until it is unblocked. Fails if its connection must close.
+    pub(super) async fn wait_ended(&self) -> Result<(), Disconnected> {
         loop {
             if self.is_cut() || self.is_dismissed() {
                 return Err(Disconnected);
             }
-            if let Wait::Ended(answer) = self.named().wait.clone() {
-                return Ok(answer);
+            if matches!(self.named().wait, Wait::Ended(_)) {
+                return Ok(());
             }
             self.wakeup.notified().await;
         }

@@ -15,7 +15,6 @@
 //!     subscriptions  the client's subscriptions and their messages
 //!   port         state shared by connections
 //!     clients      connected clients
-//!     wait_queues  blocked clients, in arrival order
 //!     capacity     memory budgets for requests, replies and open transactions
 //!     stats        call counts and latencies: SLOWLOG, LATENCY
 //!     cluster      the slot map for cluster clients
@@ -60,7 +59,6 @@ mod split;
 mod stats;
 mod subscriptions;
 mod transaction;
-mod wait_queues;
 mod wire;
 
 /// Most connections, if the file descriptor limit allows. Further ones get an error.

@@ -7,6 +7,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{RequestError, Route};
 use steadfast_raft::service::Node;
+use steadfast_raft::service::blocking::WaitQueues;
 use steadfast_state::commands::{Failure, FailureKind, Operation};
 use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
@@ -15,9 +16,11 @@ use super::capacity::Capacity;
 use super::clients::{Client, Clients};
 use super::cluster::Cluster;
 use super::stats::Stats;
-use super::wait_queues::WaitQueues;
 use super::{CONNECTIONS_MAX, PortSettings, reply};
 use crate::access::Gate;
+
+/// Most keys that blocked clients wait for, per connection that the port allows.
+const WAITS_PER_CONNECTION: usize = 10;
 
 /// A port for Redis clients.
 #[derive(Debug)]
@@ -30,8 +33,7 @@ pub(super) struct Port {
     pub(super) number: u16,
     pub(super) clients: Arc<Clients>,
     pub(super) clients_max: u32,
-    /// The blocked clients.
-    pub(super) lines: WaitQueues,
+    pub(super) wait_queues: Arc<WaitQueues>,
     pub(super) capacity: Arc<Capacity>,
     pub(super) began: Instant,
     stats: Mutex<Stats>,
@@ -56,7 +58,10 @@ impl Port {
             number,
             clients: Arc::default(),
             clients_max,
-            lines: WaitQueues::default(),
+            wait_queues: WaitQueues::new(
+                node.via(route),
+                WAITS_PER_CONNECTION * clients_max as usize,
+            ),
             capacity: Arc::new(Capacity::new(memory)),
             began: Instant::now(),
             stats: Mutex::default(),

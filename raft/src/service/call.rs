@@ -1,5 +1,4 @@
-//! Operations called by name, and waits for keys. Writes go through the log, reads do not. A client
-//! can wait for a key at any node with a replica of its shard.
+//! Operations called by name. Writes go through the log, reads do not.
 
 use std::time::Duration;
 
@@ -19,11 +18,8 @@ use steadfast_state::entry::request::{
 use steadfast_state::permissions::{Denied, Need, Permission};
 use tokio::time::Instant;
 
-use crate::node::api::{Bound, Consistency, Redirect, Refusal, RequestError, Route, ShardResponse};
-use crate::replica::Shard;
-use crate::replica::waits::KeyWait;
+use crate::node::api::{Consistency, RequestError, Route, ShardResponse};
 use crate::routing::read::ReadRequest;
-use crate::routing::request::Destination;
 use crate::routing::write::KeylessRequest;
 use crate::service::Node;
 use crate::sys::runtime;
@@ -61,15 +57,6 @@ pub enum PrefixError {
     /// A step was applied, or may have been, whatever the error says about the last one (D7).
     #[error("{0}")]
     Interrupted(RequestError),
-}
-
-/// Where to wait for a key.
-#[derive(Debug)]
-pub enum Waiting {
-    /// Here: a place in the key's line.
-    Here(KeyWait),
-    /// No replica is here. Waits are not forwarded: they would tie up the peer connection.
-    Elsewhere(Redirect),
 }
 
 impl Node {
@@ -303,37 +290,5 @@ impl Node {
         let response = Box::pin(self.inner.router.serve(&request, self.route, deadline)).await?;
         let answered = response.body.into_outputs().and_then(|mut outputs| outputs.pop());
         Ok(answered.expect("one call has one answer"))
-    }
-
-    /// Queues one request for a change of `key`. Read the key linearizably afterwards: any later
-    /// change but an expiry wakes the queue.
-    pub fn wait_for(&self, key: &Key) -> Result<Waiting, RequestError> {
-        self.place(key, true)
-    }
-
-    /// Like [`Node::wait_for`], for many clients at once. The caller bounds the number of keys.
-    pub fn wait_for_many(&self, key: &Key) -> Result<Waiting, RequestError> {
-        self.place(key, false)
-    }
-
-    fn place(&self, key: &Key, is_requests: bool) -> Result<Waiting, RequestError> {
-        let target = self.inner.router.target(Destination::OwnerOf(Slot::of(key)));
-        let refuse = |refusal: Refusal| RequestError::NotApplied(refusal);
-        if let Some(here) = &target.here {
-            let waiting =
-                || self.inner.replicas.all().iter().map(Shard::waiting_requests).sum::<usize>();
-            if is_requests && limits::KEY_WAITS_MAX <= waiting() {
-                return Err(refuse(Refusal::Overloaded { bound: Bound::KeyWaits }));
-            }
-            // In this order: a replica that halts wakes those in line once, and then nobody.
-            let place = here.wait_for(key.clone(), is_requests);
-            if here.halted().is_none() {
-                return Ok(Waiting::Here(place));
-            }
-        }
-        self.inner.router.refuse_at_once(&target).map_err(refuse)?;
-        let shard = target.shard.unwrap_or(ShardId::META);
-        let elsewhere = self.inner.router.led_elsewhere(&target).map(Waiting::Elsewhere);
-        elsewhere.ok_or_else(|| refuse(Refusal::NoLeader { shard, waited_ms: 0 }))
     }
 }

@@ -4,6 +4,7 @@
 //! modules are what clients can ask.
 
 pub mod access;
+pub mod blocking;
 pub mod call;
 pub mod cursors;
 pub(crate) mod dispatch;

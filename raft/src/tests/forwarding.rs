@@ -14,7 +14,7 @@ use crate::replica::waits::KeyWait;
 use crate::routing::forward;
 use crate::routing::read::MapVersionRequest;
 use crate::routing::write::ChangeRequest;
-use crate::service::call::Waiting;
+use crate::service::blocking::waiter::Waiting;
 
 #[test]
 fn forwarded_writes_are_proposed_in_order() {

@@ -24,12 +24,12 @@ use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
     Found, Guarantee, Held, Redirect, ResponseHeader, Route, ShardResponse,
 };
+use steadfast_raft::service::blocking::LeasedRead;
 use steadfast_state::entry::call::Output;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
 use steadfast_state::entry::reply::{AbortReason, KeyResult, WriteResult};
 
 use super::condition::Versions;
-use super::lease::Fetched;
 use super::{command, txn};
 use crate::http::problem::{self, ErrorCode};
 
@@ -110,8 +110,8 @@ pub(super) fn waited(answer: ShardResponse<Option<Found>>, versions: &Versions) 
 }
 
 /// Renders the response to an `on_miss=lease` read.
-pub(super) fn fetched(answer: Fetched, versions: &Versions) -> Response {
-    let Fetched { read, lease, stale } = answer;
+pub(super) fn fetched(answer: LeasedRead, versions: &Versions) -> Response {
+    let LeasedRead { read, lease, stale } = answer;
     let mut response = waited(read, versions);
     let headers = response.headers_mut();
     if let Some(Revision(revision)) = lease {

@@ -1,36 +1,11 @@
-//! `GET /v1/kv/{key}?on_miss=lease`: stampede protection. One client that misses a key gets a lease
-//! to fetch the value; the others wait for it.
-//!
-//! ```text
-//!   fresh value          -> the value
-//!   missing, no lease    -> a lease: the version that a PUT must name in If-Match
-//!   missing, leased      -> wait for the value, or for the lease to expire
-//!   stale value          -> the value and a lease for one client of this node; others get the
-//!                           value within stale-while-revalidate, or else wait
-//! ```
-//!
-//! The lease on a missing key is replicated state, so it is unique in the cluster, and a DELETE
-//! revokes it: a value fetched earlier is rejected. For a stale value its version serves as the
-//! lease, and each node picks its own refresher, because hot keys would otherwise cause constant
-//! writes.
+//! `GET /v1/kv/{key}?on_miss=lease`: one client that misses a key gets a lease to fetch the value, and names it in the
+//! `If-Match` of its PUT; the others wait for that.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
-
-use steadfast_codec::limits;
-use steadfast_codec::types::{Key, Revision, TtlMs};
-use steadfast_raft::node::api::{Consistency, Found, Redirect, RequestError, ShardResponse};
 use steadfast_raft::service::Node;
-use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::Output;
-use tokio::time::{Instant, sleep_until};
+use steadfast_raft::service::blocking::{LeaseTimes, LeasedRead, WaitError};
 
-use super::wait::{Wait, Wakeup};
+use super::wait::Wait;
 use crate::http::Draining;
-
-/// Refresh leases granted by this node for stale values: the key's version and the deadline.
-static REFRESH_LEASES: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BTreeMap::new());
 
 /// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,150 +13,28 @@ pub(super) struct Fetch {
     /// The key, and how long to wait for another client's fetch.
     pub(super) wait: Wait,
     /// The lease duration and staleness limits.
-    pub(super) times: Times,
+    pub(super) times: LeaseTimes,
 }
 
-/// The lease duration and staleness limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Times {
-    /// How long the client may take.
-    pub(super) lease: Duration,
-    /// How old a value may be while somebody renews it.
-    pub(super) stale_while_revalidate: Duration,
-    /// How old it may be if refreshing fails.
-    pub(super) stale_if_error: Duration,
-}
-
-/// The result of such a read.
-#[derive(Debug)]
-pub(super) struct Fetched {
-    /// The current value, if any.
-    pub(super) read: ShardResponse<Option<Found>>,
-    /// The version to store with, if this client is to fetch the value.
-    pub(super) lease: Option<Revision>,
-    /// For how long the value has been stale, if it is.
-    pub(super) stale: Option<Duration>,
-}
-
-/// What comes of asking for a lease.
-enum LeaseResult {
-    Granted(Revision),
-    /// Another client holds the lease for this long.
-    Taken(Duration),
-    /// The key is there.
-    Found,
-}
-
-impl Times {
-    /// Returns how long a value has been stale. The last part of its TTL is its stale period.
-    fn stale(&self, found: &Found) -> Option<Duration> {
-        let TtlMs(left_ms) = found.expires_in?;
-        let longest = self.stale_while_revalidate.max(self.stale_if_error);
-        longest.checked_sub(Duration::from_millis(left_ms)).filter(|_| !longest.is_zero())
-    }
-}
-
-impl Fetch {
-    /// Whether this client is the one to renew a value.
-    fn renews(&self, revision: Revision) -> bool {
-        let now = Instant::now();
-        let mut renewed = REFRESH_LEASES.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = renewed.get(&self.wait.key);
-        if known.is_some_and(|(of, until)| *of == revision && now < *until) {
-            return false;
-        }
-        if renewed.len() == limits::KEY_WAITS_MAX {
-            renewed.retain(|_, (_, until)| now < *until);
-        }
-        if renewed.len() < limits::KEY_WAITS_MAX {
-            renewed.insert(self.wait.key.clone(), (revision, now + self.times.lease));
-        }
-        true
-    }
-}
-
-/// Reads a key or grants a lease to fetch it. If forwarding is disabled, may return a redirect.
 pub(super) async fn read(
     node: &Node,
     fetch: &Fetch,
     mut draining: Draining,
-) -> Result<Result<Fetched, Redirect>, RequestError> {
-    let key = &fetch.wait.key;
-    let mut until = Instant::now() + fetch.wait.longest;
-    let mut taken_until = None;
-    let mut place = None;
-    loop {
-        let began = Instant::now();
-        let deadline = began + fetch.wait.timeout;
-        let read = node.get(key.clone(), Consistency::Linearizable, deadline).await?;
-        if let Some(found) = &read.body {
-            let stale = fetch.times.stale(found);
-            let lease = Some(found.revision).filter(|it| stale.is_some() && fetch.renews(*it));
-            let is_enough = stale.is_none_or(|stale| stale <= fetch.times.stale_while_revalidate);
-            if is_enough || lease.is_some() || until <= began {
-                return Ok(Ok(Fetched { read, lease, stale }));
-            }
-        }
-        // Join the wait queue before reading, so that no change is missed.
-        let Some(place) = &place else {
-            match Wakeup::of(node, key)? {
-                Ok(new) => place = Some(new),
-                Err(elsewhere) => return Ok(Err(elsewhere)),
-            }
-            continue;
-        };
-        if read.body.is_none() && taken_until.is_none_or(|it| it <= began) {
-            match request_lease(node, key, fetch.times.lease, deadline).await? {
-                LeaseResult::Granted(revision) => {
-                    return Ok(Ok(Fetched { read, lease: Some(revision), stale: None }));
-                }
-                LeaseResult::Taken(left) => taken_until = Some(Instant::now() + left),
-                LeaseResult::Found => continue,
-            }
-        }
-        if until <= began {
-            return Ok(Ok(Fetched { read, lease: None, stale: None }));
-        }
-        tokio::select! {
-            biased;
-            // A stopping node responds at once, so that its clients move elsewhere.
-            () = draining.begun() => until = Instant::now(),
-            // Written, or deleted: then there may be no lease any more.
-            () = place.woken() => taken_until = None,
-            () = sleep_until(taken_until.map_or(until, |it| it.min(until))) => {}
-        }
-    }
-}
-
-/// Asks the key's shard for a lease.
-async fn request_lease(
-    node: &Node,
-    key: &Key,
-    lease: Duration,
-    deadline: Instant,
-) -> Result<LeaseResult, RequestError> {
-    let (operation, _) = Operation::named(b"MISSLEASE").expect("it is listed");
-    let words = vec![key.clone().into_bytes(), lease.as_millis().to_string().into()];
-    let call = node.call(operation, words).expect("both words were checked");
-    let answered = node.run(&mut vec![call], Consistency::Linearizable, deadline).await?;
-    match answered.body.first() {
-        Some(Output::Integer(number)) => Ok(match u64::try_from(*number) {
-            Ok(revision) => LeaseResult::Granted(Revision(revision)),
-            Err(_below_zero) => LeaseResult::Taken(Duration::from_millis(number.unsigned_abs())),
-        }),
-        _ => Ok(LeaseResult::Found),
-    }
+) -> Result<LeasedRead, WaitError> {
+    node.get_or_lease(fetch.wait.as_read(), fetch.times, draining.begun()).await
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bytes::Bytes;
     use futures_util::future::join_all;
-    use steadfast_codec::types::Value;
+    use steadfast_codec::types::{Key, TtlMs, Value};
     use steadfast_state::entry::reply::{KeyResult, WriteResult};
     use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
     use tokio::sync::watch;
-    use tokio::time::sleep;
+    use tokio::time::{Instant, sleep};
 
     use super::super::condition::Versions;
     use super::*;
@@ -216,16 +69,16 @@ mod tests {
         node: &Node,
         name: &'static str,
         [revalidate_s, error_s]: [u64; 2],
-    ) -> Fetched {
+    ) -> LeasedRead {
         let (versions, longest, timeout) = (Versions::default(), 10 * SECOND, 10 * SECOND);
         let [stale_while_revalidate, stale_if_error] =
             [revalidate_s, error_s].map(Duration::from_secs);
-        let times = Times { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
+        let times = LeaseTimes { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
         let fetch = Fetch { wait: Wait { key: key(name), versions, longest, timeout }, times };
         let phase = watch::Sender::default();
         let draining = Draining::new(phase.subscribe(), None);
         let read = Box::pin(read(node, &fetch, draining));
-        read.await.expect("it is answered").expect("it is here")
+        read.await.expect("it is answered")
     }
 
     #[test]

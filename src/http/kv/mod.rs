@@ -8,6 +8,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_raft::node::api::{RequestError, Route};
 use steadfast_raft::service::Node;
+use steadfast_raft::service::blocking::WaitError;
 use steadfast_state::entry::request::{KeyCommand, RequestMode, WriteRequest};
 use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
@@ -101,9 +102,8 @@ async fn run_key_request(
         Operation::Wait(wait) => {
             let waited = Box::pin(wait::read(&node, &wait, draining.clone())).await;
             return match waited {
-                Ok(Ok(read)) => Ok(answer::waited(read, &wait.versions)),
-                Ok(Err(replica)) => Ok(answer::elsewhere(&replica, Route::Redirect, &head.uri)),
-                Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
+                Ok(read) => Ok(answer::waited(read, &wait.versions)),
+                Err(error) => wait_failed(&error, &node, &head.uri),
             };
         }
         Operation::Fetch(fetch) => {
@@ -113,9 +113,8 @@ async fn run_key_request(
             may_store.map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
             let fetched = Box::pin(lease::read(&node, &fetch, draining.clone())).await;
             return match fetched {
-                Ok(Ok(fetched)) => Ok(answer::fetched(fetched, &fetch.wait.versions)),
-                Ok(Err(replica)) => Ok(answer::elsewhere(&replica, Route::Redirect, &head.uri)),
-                Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
+                Ok(fetched) => Ok(answer::fetched(fetched, &fetch.wait.versions)),
+                Err(error) => wait_failed(&error, &node, &head.uri),
             };
         }
         Operation::Put { key, ttl, condition } => {
@@ -182,6 +181,13 @@ async fn write(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri)
             Ok(response)
         }
         Err(error) => error_or_redirect(&error, RequestKind::Write, node, uri),
+    }
+}
+
+fn wait_failed(error: &WaitError, node: &Node, uri: &Uri) -> Handled {
+    match error {
+        WaitError::NoReplica(replica) => Ok(answer::elsewhere(replica, Route::Redirect, uri)),
+        WaitError::Request(error) => error_or_redirect(error, RequestKind::Read, node, uri),
     }
 }
 

@@ -17,11 +17,12 @@ use steadfast_cli::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{Consistency, Route};
+use steadfast_raft::service::blocking::LeaseTimes;
 use steadfast_state::entry::request::Predicate;
 
 use super::body;
 use super::condition::{self, Versions};
-use super::lease::{Fetch, Times};
+use super::lease::Fetch;
 use super::wait::Wait;
 use crate::http::auth;
 use crate::http::problem::ErrorCode;
@@ -126,7 +127,7 @@ fn bad_wait(detail: String) -> Box<Problem> {
 }
 
 /// Parses the `on_miss` parameters. `None`: not requested.
-fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<Times>, Box<Problem>> {
+fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<LeaseTimes>, Box<Problem>> {
     let of = |name: Name| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
         let ms = duration::parse_ms(text)
@@ -155,7 +156,7 @@ fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<Times>, B
     }
     let (stale_while_revalidate, stale_if_error) =
         (revalidate.unwrap_or_default(), error.unwrap_or_default());
-    Ok(Some(Times { lease, stale_while_revalidate, stale_if_error }))
+    Ok(Some(LeaseTimes { lease, stale_while_revalidate, stale_if_error }))
 }
 
 fn bad_lease(detail: String) -> Box<Problem> {
@@ -656,7 +657,7 @@ mod tests {
         };
         assert_eq!(fetch.wait.longest, Duration::from_secs(3));
         let [lease, stale_while_revalidate, stale_if_error] = [10, 0, 60].map(Duration::from_secs);
-        assert_eq!(fetch.times, Times { lease, stale_while_revalidate, stale_if_error });
+        assert_eq!(fetch.times, LeaseTimes { lease, stale_while_revalidate, stale_if_error });
         for bad in [
             "lease=1s",
             "stale_if_error=1s",

@@ -97,7 +97,7 @@ fn server(port: &Port, lines: &mut Lines) {
 fn clients(port: &Port, lines: &mut Lines) {
     lines.add("connected_clients", port.clients.count());
     lines.add("maxclients", port.clients_max);
-    lines.add("blocked_clients", port.lines.clients());
+    lines.add("blocked_clients", port.wait_queues.clients());
 }
 
 fn memory(port: &Port, lines: &mut Lines) {

@@ -12,9 +12,9 @@ async fn waiting(port: &Arc<Port>, command: &str) -> Client {
 }
 
 pub(super) async fn waits(port: &Arc<Port>, client: &mut Client, command: &str) {
-    let before = port.lines.clients();
+    let before = port.wait_queues.clients();
     client.send(format!("{command}\r\n")).await;
-    while port.lines.clients() == before {
+    while port.wait_queues.clients() == before {
         tokio::time::sleep(MS).await;
     }
 }
@@ -49,7 +49,7 @@ fn who_has_waited_longest_gets_the_first_item() {
             assert_eq!(client.ask(&format!("ZADD z 1.5 {n}")).await, ":1");
             waiting.takes(&list(&["z", &n.to_string(), "1.5"])).await;
         }
-        assert_eq!(port.lines.clients(), 0);
+        assert_eq!(port.wait_queues.clients(), 0);
     });
 }
 
@@ -79,7 +79,7 @@ fn who_reads_a_stream_waits_for_new_entries() {
         let why = "No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
         one.takes(format!("-NOGROUP {why}\r\n").as_bytes()).await;
         assert_eq!(client.ask("XREAD BLOCK 250 STREAMS s $").await, "*-1");
-        assert_eq!(port.lines.clients(), 0);
+        assert_eq!(port.wait_queues.clients(), 0);
     });
 }
 
@@ -147,7 +147,7 @@ fn who_has_gone_takes_nothing() {
         assert_eq!(pushed.await, ":1");
         third.takes(&list(&["q", "1"])).await;
         assert_eq!(client.ask("RPUSH q 2\r\nLLEN q").await, ":1 :1");
-        assert_eq!(port.lines.clients(), 0);
+        assert_eq!(port.wait_queues.clients(), 0);
     });
 }
 
@@ -228,7 +228,7 @@ fn a_wait_can_be_ended_by_others() {
         let mut waits_ = waiting(&port, "BLPOP q 0").await;
         port.clients.dismiss();
         assert_eq!(waits_.rest().await, "");
-        assert_eq!(port.lines.clients(), 0);
+        assert_eq!(port.wait_queues.clients(), 0);
     });
 }
 
@@ -241,12 +241,12 @@ fn a_push_wakes_as_many_as_there_are_items() {
         for _ in 0..1_000 {
             clients.push(waiting(&port, "BLPOP q 0").await);
         }
-        let tried = port.lines.turns_given();
+        let tried = port.wait_queues.turns_given();
         assert_eq!(client.ask("RPUSH q 0 1 2").await, ":3");
         for (n, waiting) in clients.iter_mut().take(3).enumerate() {
             waiting.takes(&list(&["q", &n.to_string()])).await;
         }
-        assert_eq!(port.lines.turns_given() - tried, 3);
+        assert_eq!(port.wait_queues.turns_given() - tried, 3);
         let items: Vec<_> = (3..1_000).map(|n| n.to_string()).collect();
         assert_eq!(client.ask(&format!("RPUSH q {}", items.join(" "))).await, ":997");
         for (item, waiting) in items.iter().zip(&mut clients[3..]) {
@@ -272,8 +272,8 @@ fn clients_with_many_keys_join_and_leave_in_steps() {
             for wanted in [4_000, 0] {
                 for _ in 0..2_000 {
                     tokio::time::advance(Duration::from_micros(100)).await;
-                    step_max = port.lines.queues().abs_diff(queues).max(step_max);
-                    queues = port.lines.queues();
+                    step_max = port.wait_queues.queues().abs_diff(queues).max(step_max);
+                    queues = port.wait_queues.queues();
                 }
                 assert_eq!(queues, wanted);
                 clients.clear();

@@ -19,11 +19,10 @@
 //! 3. Few watches check at once, and notified ones do not wait for the others: however many keys are awaited, they do
 //!    not crowd out other clients' reads.
 //! 4. Clients with many keys join and leave in steps, one at a time, so the thread's other tasks wait for one step only.
-//!
-//! [`Node::wait_for_many`]: steadfast_raft::service::Node::wait_for_many
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -31,20 +30,19 @@ use bytes::Bytes;
 use futures_util::future::join;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
-use steadfast_raft::node::api::{Consistency, RequestError};
-use steadfast_raft::service::call::Waiting;
-use steadfast_raft::sys::runtime::{Task, spawn};
 use steadfast_state::commands::wait::{Awaited, Wait};
 use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use super::port::Port;
+use super::waiter::{KeyWaiter, Waiting, wait_for_key};
+use crate::node::api::{Consistency, RequestError};
+use crate::replica::waits::KeyWait;
+use crate::service::Node;
+use crate::sys::runtime::{Task, spawn};
 
-/// Most entries in all queues, per connection that the port allows: a client has one for each key that it waits for.
-const PLACES_PER_CONNECTION: usize = 10;
 /// Polling interval when no local replica sees changes, or a check fails.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a watch checks anyway: its replica may have moved to another node.
@@ -54,32 +52,28 @@ const VISITS_MAX: usize = 128;
 /// Most keys that a client joins or leaves without yielding.
 const STEP_KEYS_MAX: usize = 64;
 
-/// A port's blocked clients.
+/// The blocked clients of one port.
 #[derive(Debug)]
-pub(super) struct WaitQueues {
-    all: Mutex<All>,
+pub struct WaitQueues {
+    /// It has full rights: a check serves all clients.
+    pub(super) node: Node,
+    places_max: usize,
+    all: Mutex<QueueState>,
     urgent_looks: Semaphore,
     routine_looks: Semaphore,
     /// Taken for each step of a client with many keys.
     step: Semaphore,
 }
 
-impl Default for WaitQueues {
-    fn default() -> Self {
-        let [urgent_looks, routine_looks] = [VISITS_MAX; 2].map(Semaphore::new);
-        Self { all: Mutex::default(), urgent_looks, routine_looks, step: Semaphore::new(1) }
-    }
-}
-
 #[derive(Debug, Default)]
-struct All {
+struct QueueState {
     /// The number of the latest waiter.
     last: u64,
     clients: usize,
     places: usize,
     /// How many turns there have been.
     turns_given: usize,
-    lines: BTreeMap<Awaited, Line>,
+    lines: BTreeMap<Awaited, KeyQueue>,
     /// The clients that have a turn, and on which key.
     turns: BTreeMap<u64, Awaited>,
     /// Clients that are being sent output, or join or leave in steps: others do not wait for them.
@@ -87,7 +81,7 @@ struct All {
 }
 
 #[derive(Debug)]
-struct Line {
+struct KeyQueue {
     /// By their numbers.
     waiting: BTreeMap<u64, Arc<Notify>>,
     /// How many of them have a turn here.
@@ -101,8 +95,8 @@ struct Line {
 
 /// A client's entry in the queues of all its keys, removed on drop.
 #[derive(Debug)]
-pub(super) struct Place {
-    port: Arc<Port>,
+pub struct QueuePlace {
+    queues: Arc<WaitQueues>,
     number: u64,
     /// How many keys it counts for.
     keys: usize,
@@ -112,8 +106,21 @@ pub(super) struct Place {
 }
 
 impl WaitQueues {
+    /// Makes queues with at most so many entries in all: a client has one for each key that it waits for.
+    pub fn new(node: Node, places_max: usize) -> Arc<Self> {
+        let [urgent_looks, routine_looks, step] = [VISITS_MAX, VISITS_MAX, 1].map(Semaphore::new);
+        Arc::new(Self {
+            node,
+            places_max,
+            all: Mutex::default(),
+            urgent_looks,
+            routine_looks,
+            step,
+        })
+    }
+
     /// Returns how many clients wait.
-    pub(super) fn clients(&self) -> usize {
+    pub fn clients(&self) -> usize {
         self.all().clients
     }
 
@@ -123,19 +130,17 @@ impl WaitQueues {
     }
 
     /// Returns how many keys are awaited.
-    #[cfg(test)]
-    pub(super) fn queues(&self) -> usize {
+    pub fn queues(&self) -> usize {
         self.all().lines.len()
     }
 
     /// Returns how many turns there have been.
-    #[cfg(test)]
-    pub(super) fn turns_given(&self) -> usize {
+    pub fn turns_given(&self) -> usize {
         self.all().turns_given
     }
 
     /// Lets other tasks run before a step of a client that waits for so many keys, if they are many.
-    pub(super) async fn pace(&self, keys: usize) {
+    pub async fn pace(&self, keys: usize) {
         if STEP_KEYS_MAX < keys {
             let _step = self.step.acquire().await;
             yield_now().await;
@@ -145,7 +150,7 @@ impl WaitQueues {
     /// Gives turns to the earliest waiters, one per item.
     fn give(&self, awaited: &Awaited, items: usize) {
         let mut all = self.all();
-        let All { lines, turns, turns_given, busy, .. } = &mut *all;
+        let QueueState { lines, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = lines.get_mut(awaited) else { return };
         for (number, wakeup) in &line.waiting {
             if items <= line.trying {
@@ -163,12 +168,12 @@ impl WaitQueues {
         }
     }
 
-    fn all(&self) -> MutexGuard<'_, All> {
+    fn all(&self) -> MutexGuard<'_, QueueState> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl All {
+impl QueueState {
     /// Returns the key of a client's turn, once all earlier clients have submitted their pops.
     fn key_to_pop(&self, number: u64) -> Option<Bytes> {
         let awaited = self.turns.get(&number)?;
@@ -212,21 +217,21 @@ impl All {
     }
 }
 
-impl Place {
+impl QueuePlace {
     /// Joins the queues.
-    pub(super) async fn join(port: &Arc<Port>, wait: &Wait) -> Result<Self, Failure> {
-        let mut place = Self::reserve(port, wait.awaited.len())?;
+    pub(super) async fn join(queues: &Arc<WaitQueues>, wait: &Wait) -> Result<Self, Failure> {
+        let mut place = Self::reserve(queues, wait.awaited.len())?;
         for step in wait.awaited.chunks(STEP_KEYS_MAX) {
-            port.lines.pace(wait.awaited.len()).await;
+            queues.pace(wait.awaited.len()).await;
             place.add(step);
         }
-        port.lines.all().busy.remove(&place.number);
+        queues.all().busy.remove(&place.number);
         Ok(place)
     }
 
-    fn reserve(port: &Arc<Port>, keys: usize) -> Result<Self, Failure> {
-        let mut all = port.lines.all();
-        if PLACES_PER_CONNECTION * (port.clients_max as usize) < all.places + keys {
+    fn reserve(queues: &Arc<WaitQueues>, keys: usize) -> Result<Self, Failure> {
+        let mut all = queues.all();
+        if queues.places_max < all.places + keys {
             return Err("clients of this node wait for too many keys already".into());
         }
         all.last += 1;
@@ -236,17 +241,24 @@ impl Place {
         if STEP_KEYS_MAX < keys {
             all.busy.insert(number);
         }
-        Ok(Self { port: Arc::clone(port), number, keys, awaited, wakeup: Arc::default() })
+        Ok(Self { queues: Arc::clone(queues), number, keys, awaited, wakeup: Arc::default() })
     }
 
     fn add(&mut self, step: &[Awaited]) {
-        let (port, mut all) = (&self.port, self.port.lines.all());
+        let mut all = self.queues.all();
         self.awaited.extend_from_slice(step);
         for awaited in step {
             let line = all.lines.entry(awaited.clone()).or_insert_with(|| {
                 let look = Arc::new(Notify::new());
-                let watch = spawn(watch(Arc::clone(port), awaited.clone(), Arc::clone(&look)));
-                Line { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), look, watch }
+                let watch =
+                    spawn(watch(Arc::clone(&self.queues), awaited.clone(), Arc::clone(&look)));
+                KeyQueue {
+                    waiting: BTreeMap::new(),
+                    trying: 0,
+                    starting: BTreeSet::new(),
+                    look,
+                    watch,
+                }
             });
             // A new watch checks by itself.
             if !line.waiting.is_empty() {
@@ -257,23 +269,23 @@ impl Place {
     }
 
     /// Leaves the queues in steps. Dropping it leaves them at once.
-    pub(super) async fn leave(mut self) {
+    pub async fn leave(mut self) {
         while STEP_KEYS_MAX < self.awaited.len() {
-            self.step_aside(self.port.lines.pace(self.keys)).await;
+            self.step_aside(self.queues.pace(self.keys)).await;
             let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
-            self.port.lines.all().leave(self.number, &step);
+            self.queues.all().leave(self.number, &step);
         }
     }
 
     /// Waits for a turn, and returns the key that has something.
     pub(super) async fn turn(&self) -> Bytes {
-        while !self.port.lines.all().turns.contains_key(&self.number) {
+        while !self.queues.all().turns.contains_key(&self.number) {
             self.wakeup.notified().await;
         }
         // Let the runtime poll the socket first, so that a disconnected client pops nothing.
         yield_now().await;
         loop {
-            let key = self.port.lines.all().key_to_pop(self.number);
+            let key = self.queues.all().key_to_pop(self.number);
             if let Some(key) = key {
                 return key;
             }
@@ -283,31 +295,31 @@ impl Place {
 
     /// Runs a turn's pop. Its first poll submits it to its shard, and then the next pop may follow.
     pub(super) async fn pop<T>(&self, pop: impl Future<Output = T>) -> T {
-        let let_next_start = async { self.port.lines.all().let_next_start(self.number) };
+        let let_next_start = async { self.queues.all().let_next_start(self.number) };
         join(pop, let_next_start).await.0
     }
 
     /// Runs work that the client can delay. Later clients go ahead meanwhile.
-    pub(super) async fn step_aside<T>(&self, work: impl Future<Output = T>) -> T {
+    pub async fn step_aside<T>(&self, work: impl Future<Output = T>) -> T {
         {
-            let mut all = self.port.lines.all();
+            let mut all = self.queues.all();
             all.busy.insert(self.number);
             all.let_next_start(self.number);
         }
         let done = work.await;
-        self.port.lines.all().busy.remove(&self.number);
+        self.queues.all().busy.remove(&self.number);
         done
     }
 
     /// Ends a turn that found nothing.
     pub(super) fn end_turn(&self) {
-        self.port.lines.all().end_turn(self.number);
+        self.queues.all().end_turn(self.number);
     }
 }
 
-impl Drop for Place {
+impl Drop for QueuePlace {
     fn drop(&mut self) {
-        let mut all = self.port.lines.all();
+        let mut all = self.queues.all();
         all.leave(self.number, &self.awaited);
         all.busy.remove(&self.number);
         all.clients -= 1;
@@ -316,45 +328,72 @@ impl Drop for Place {
 }
 
 /// Gives turns to a queue's clients for as long as the queue exists.
-async fn watch(port: Arc<Port>, awaited: Awaited, look: Arc<Notify>) {
-    let key = Key::try_from(awaited.key.clone()).expect("it was checked to be a key");
-    let mut pause = Duration::ZERO;
-    let mut place = port.node.wait_for_many(&key);
-    loop {
-        let changed = async {
-            match &place {
-                Ok(Waiting::Here(place)) => place.woken().await,
-                Ok(Waiting::Elsewhere(_)) | Err(_) => std::future::pending().await,
-            }
+async fn watch(queues: Arc<WaitQueues>, awaited: Awaited, look: Arc<Notify>) {
+    let watch = QueueWatch { queues: &queues, awaited, look, permit: None, has_counted: None };
+    let mut registration = None;
+    watch.renew(&mut registration);
+    let Err(error) = wait_for_key(watch, registration).await;
+    unreachable!("a failed count is tried again: {error}");
+}
+
+struct QueueWatch<'a> {
+    queues: &'a WaitQueues,
+    awaited: Awaited,
+    look: Arc<Notify>,
+    /// For a check that nothing has asked for.
+    permit: Option<SemaphorePermit<'a>>,
+    /// Whether the last check succeeded, once there has been one.
+    has_counted: Option<bool>,
+}
+
+impl KeyWaiter for QueueWatch<'_> {
+    type Outcome = Infallible;
+
+    /// A queue may outlive the replica here, or be older.
+    fn renew(&self, registration: &mut Option<KeyWait>) {
+        let key = Key::try_from(self.awaited.key.clone()).expect("it was checked to be a key");
+        *registration = match self.queues.node.wait_for_many(&key) {
+            Ok(Waiting::Here(registration)) => Some(registration),
+            Ok(Waiting::Elsewhere(_)) | Err(_) => None,
         };
+    }
+
+    async fn pause(&mut self, is_registered: bool) {
+        let (queues, has_counted) = (self.queues, self.has_counted);
         let routine = async {
-            if !pause.is_zero() {
-                sleep(pause).await;
+            if let Some(has_counted) = has_counted {
+                sleep(if has_counted && is_registered { LOOK_INTERVAL_MAX } else { LOOK_INTERVAL })
+                    .await;
             }
-            port.lines.routine_looks.acquire().await
+            queues.routine_looks.acquire().await.ok()
         };
-        let permit = tokio::select! {
+        self.permit = tokio::select! {
             biased;
-            () = changed => port.lines.urgent_looks.acquire().await,
-            () = look.notified() => port.lines.urgent_looks.acquire().await,
+            () = self.look.notified() => None,
             permit = routine => permit,
         };
-        place = port.node.wait_for_many(&key);
-        let items = items(&port, &awaited).await;
+    }
+
+    async fn check(&mut self, _is_woken: bool) -> Result<Option<Infallible>, RequestError> {
+        let permit = match self.permit.take() {
+            None => self.queues.urgent_looks.acquire().await.ok(),
+            routine => routine,
+        };
+        let items = items(&self.queues.node, &self.awaited).await;
         // Yield to other tasks, even if the check did not wait.
         yield_now().await;
         drop(permit);
-        port.lines.give(&awaited, items.unwrap_or(0));
-        let hears = matches!(place, Ok(Waiting::Here(_))) && items.is_some();
-        pause = if hears { LOOK_INTERVAL_MAX } else { LOOK_INTERVAL };
+        self.queues.give(&self.awaited, items.unwrap_or(0));
+        self.has_counted = Some(items.is_some());
+        Ok(None)
     }
 }
 
 /// Counts the available items. `None`: unknown.
-async fn items(port: &Port, awaited: &Awaited) -> Option<usize> {
+async fn items(node: &Node, awaited: &Awaited) -> Option<usize> {
     let mut calls = vec![awaited.count.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-    match port.node.run(&mut calls, Consistency::Linearizable, deadline).await {
+    match node.run(&mut calls, Consistency::Linearizable, deadline).await {
         Ok(answer) => match answer.body.first() {
             Some(Output::Integer(count)) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.

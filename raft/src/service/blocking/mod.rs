@@ -1,0 +1,17 @@
+//! Requests that block until a key changes.
+//!
+//! ```text
+//!   read    reads that wait for a change, or for the value that another client fetches
+//!   call    BLPOP, XREAD and similar
+//!   queues  their clients, in order of arrival: one waiter per key hands out turns
+//!   waiter  the loop that reads and queues wait in
+//! ```
+
+mod call;
+mod queues;
+mod read;
+pub(crate) mod waiter;
+
+pub use call::{BlockingCall, Turn};
+pub use queues::{QueuePlace, WaitQueues};
+pub use read::{BlockingRead, LeaseTimes, LeasedRead, WaitError};
