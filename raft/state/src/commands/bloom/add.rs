@@ -12,8 +12,7 @@ use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Creates a filter.
-pub const BF_RESERVE: Operation = Operation {
+pub(crate) const BF_RESERVE: Operation = Operation {
     name: "BF.RESERVE",
     words: "key error_rate capacity [EXPANSION expansion] [NONSCALING]",
     summary: "Creates an empty Bloom filter.",
@@ -42,8 +41,7 @@ pub const BF_RESERVE: Operation = Operation {
     }),
 };
 
-/// Adds an item.
-pub const BF_ADD: Operation = Operation {
+pub(crate) const BF_ADD: Operation = Operation {
     name: "BF.ADD",
     words: "key item",
     summary: "Adds an item to a Bloom filter and returns whether it is new.",
@@ -60,8 +58,7 @@ pub const BF_ADD: Operation = Operation {
     }),
 };
 
-/// Adds several items.
-pub const BF_MADD: Operation = Operation {
+pub(crate) const BF_MADD: Operation = Operation {
     name: "BF.MADD",
     words: "key item [item ...]",
     summary: "Adds items to a Bloom filter and returns whether each is new.",
@@ -70,13 +67,10 @@ pub const BF_MADD: Operation = Operation {
     run: Run::Copy(|args| Ok(add_all(args.key()?, Some(Header::DEFAULT), args.values()?))),
 };
 
-/// Creates a filter if needed, and adds items.
-pub const BF_INSERT: Operation = Operation {
+pub(crate) const BF_INSERT: Operation = Operation {
     name: "BF.INSERT",
     words: "key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
     summary: "Like BF.MADD, but creates a missing filter with these parameters.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
     run: Run::Copy(|args| {
         let key = args.key()?;
         let (mut header, mut creates, mut scales) = (Header::DEFAULT, true, true);
@@ -96,15 +90,12 @@ pub const BF_INSERT: Operation = Operation {
         }
         Ok(add_all(key, creates.then_some(header), args.values()?))
     }),
+    ..BF_MADD
 };
 
-/// Rebuilds a filter from an export.
-pub const BF_LOAD: Operation = Operation {
+pub(crate) const BF_LOAD: Operation = Operation {
     name: "BF.LOAD",
-    words: "key item [item ...]",
     summary: "Restores a Bloom filter from the output of ITEMS, in order.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, records) = (args.key()?, args.values()?);
         if !records.iter().all(|record| is_record(record.as_bytes())) {
@@ -120,6 +111,7 @@ pub const BF_LOAD: Operation = Operation {
             })
         }))
     }),
+    ..BF_MADD
 };
 
 /// Adds items until the filter is full; the reply then ends with the error. `new` is for a missing filter.

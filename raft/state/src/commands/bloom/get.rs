@@ -19,8 +19,7 @@ const FIELDS: [(&str, &str); 5] = [
     ("EXPANSION", "Expansion rate"),
 ];
 
-/// Looks an item up.
-pub const BF_EXISTS: Operation = Operation {
+pub(crate) const BF_EXISTS: Operation = Operation {
     name: "BF.EXISTS",
     words: "key item",
     summary: "Returns 1 if an item was probably added to a Bloom filter, and 0 if it certainly was not.",
@@ -32,13 +31,10 @@ pub const BF_EXISTS: Operation = Operation {
     }),
 };
 
-/// Looks several items up.
-pub const BF_MEXISTS: Operation = Operation {
+pub(crate) const BF_MEXISTS: Operation = Operation {
     name: "BF.MEXISTS",
     words: "key item [item ...]",
     summary: "Like BF.EXISTS, for multiple items.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, items) = (args.key()?, args.values()?);
         Ok(Box::new(move |view| {
@@ -46,10 +42,10 @@ pub const BF_MEXISTS: Operation = Operation {
             Ok(Output::List(items.iter().map(|item| exists(filter, item)).collect()))
         }))
     }),
+    ..BF_EXISTS
 };
 
-/// Counts items.
-pub const BF_CARD: Operation = Operation {
+pub(crate) const BF_CARD: Operation = Operation {
     name: "BF.CARD",
     words: "key",
     summary: "Returns the number of unique items added to a Bloom filter.",
@@ -63,8 +59,7 @@ pub const BF_CARD: Operation = Operation {
     }),
 };
 
-/// Describes a filter.
-pub const BF_INFO: Operation = Operation {
+pub(crate) const BF_INFO: Operation = Operation {
     name: "BF.INFO",
     words: "key [CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION]",
     summary: "Returns a Bloom filter's capacity, allocated bytes, sub-filters, items and expansion rate, or one of them.",

@@ -12,8 +12,7 @@ use crate::commands::{Failure, FailureKind, Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Sets the TTL of fields, in seconds.
-pub const HEXPIRE: Operation = Operation {
+pub(crate) const HEXPIRE: Operation = Operation {
     name: "HEXPIRE",
     words: "key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Sets the TTL of hash fields in seconds. Returns per field: 1 if set, 0 if the condition failed, 2 if deleted, -2 if missing.",
@@ -22,38 +21,31 @@ pub const HEXPIRE: Operation = Operation {
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
 
-/// The same in milliseconds.
-pub const HPEXPIRE: Operation = Operation {
+pub(crate) const HPEXPIRE: Operation = Operation {
     name: "HPEXPIRE",
     words: "key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, in milliseconds.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
+    ..HEXPIRE
 };
 
-/// Sets the deadline of fields, in seconds.
-pub const HEXPIREAT: Operation = Operation {
+pub(crate) const HEXPIREAT: Operation = Operation {
     name: "HEXPIREAT",
     words: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, with a Unix time in seconds.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
+    ..HEXPIRE
 };
 
-/// The same in milliseconds.
-pub const HPEXPIREAT: Operation = Operation {
+pub(crate) const HPEXPIREAT: Operation = Operation {
     name: "HPEXPIREAT",
     words: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIREAT, in milliseconds.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
+    ..HEXPIREAT
 };
 
-/// Removes the TTL of fields.
-pub const HPERSIST: Operation = Operation {
+pub(crate) const HPERSIST: Operation = Operation {
     name: "HPERSIST",
     words: "key FIELDS numfields field [field ...]",
     summary: "Removes the TTL of hash fields. Returns per field: 1 if removed, -1 if it had none, -2 if missing.",
@@ -76,48 +68,35 @@ pub const HPERSIST: Operation = Operation {
     }),
 };
 
-/// The remaining TTL, in seconds.
-pub const HTTL: Operation = Operation {
+pub(crate) const HTTL: Operation = Operation {
     name: "HTTL",
-    words: "key FIELDS numfields field [field ...]",
     summary: "Returns the TTL of hash fields in seconds: -1 if none, -2 if missing.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
+    ..HPERSIST
 };
 
-/// The same in milliseconds.
-pub const HPTTL: Operation = Operation {
+pub(crate) const HPTTL: Operation = Operation {
     name: "HPTTL",
-    words: "key FIELDS numfields field [field ...]",
     summary: "Like HTTL, in milliseconds.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, u64::saturating_sub)),
+    ..HTTL
 };
 
-/// The deadline, in seconds.
-pub const HEXPIRETIME: Operation = Operation {
+pub(crate) const HEXPIRETIME: Operation = Operation {
     name: "HEXPIRETIME",
-    words: "key FIELDS numfields field [field ...]",
     summary: "Returns the expiry of hash fields as a Unix time in seconds: -1 if none, -2 if missing.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, _now| end.div_ceil(1_000))),
+    ..HPERSIST
 };
 
-/// The same in milliseconds.
-pub const HPEXPIRETIME: Operation = Operation {
+pub(crate) const HPEXPIRETIME: Operation = Operation {
     name: "HPEXPIRETIME",
-    words: "key FIELDS numfields field [field ...]",
     summary: "Like HEXPIRETIME, in milliseconds.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |end, _now| end)),
+    ..HEXPIRETIME
 };
 
-/// Reads fields and sets their expiry.
-pub const HGETEX: Operation = Operation {
+pub(crate) const HGETEX: Operation = Operation {
     name: "HGETEX",
     words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] FIELDS numfields field [field ...]",
     summary: "Returns the values of hash fields and sets their expiry.",
@@ -142,13 +121,9 @@ pub const HGETEX: Operation = Operation {
     }),
 };
 
-/// Reads fields and removes them.
-pub const HGETDEL: Operation = Operation {
+pub(crate) const HGETDEL: Operation = Operation {
     name: "HGETDEL",
-    words: "key FIELDS numfields field [field ...]",
     summary: "Returns the values of hash fields and deletes them.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, fields(args)?);
         Ok(Box::new(move |edit| {
@@ -170,10 +145,10 @@ pub const HGETDEL: Operation = Operation {
             Ok(Output::List(values?))
         }))
     }),
+    ..HPERSIST
 };
 
-/// Sets fields and their expiry.
-pub const HSETEX: Operation = Operation {
+pub(crate) const HSETEX: Operation = Operation {
     name: "HSETEX",
     words: "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
     summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",

@@ -14,8 +14,7 @@ use crate::permissions::Category;
 
 const INSTEAD: &str = "read it in parts with HSCAN";
 
-/// Returns the value of a field.
-pub const HGET: Operation = Operation {
+pub(crate) const HGET: Operation = Operation {
     name: "HGET",
     words: "key field",
     summary: "Returns the value of a hash field.",
@@ -30,8 +29,7 @@ pub const HGET: Operation = Operation {
     }),
 };
 
-/// Returns the values of several fields.
-pub const HMGET: Operation = Operation {
+pub(crate) const HMGET: Operation = Operation {
     name: "HMGET",
     words: "key field [field ...]",
     summary: "Returns the values of multiple hash fields.",
@@ -50,8 +48,7 @@ pub const HMGET: Operation = Operation {
     }),
 };
 
-/// Returns all fields with their values.
-pub const HGETALL: Operation = Operation {
+pub(crate) const HGETALL: Operation = Operation {
     name: "HGETALL",
     words: "key",
     summary: "Returns all fields and values of a hash.",
@@ -71,8 +68,7 @@ pub const HGETALL: Operation = Operation {
     }),
 };
 
-/// Returns all fields.
-pub const HKEYS: Operation = Operation {
+pub(crate) const HKEYS: Operation = Operation {
     name: "HKEYS",
     words: "key",
     summary: "Returns all field names of a hash.",
@@ -81,8 +77,7 @@ pub const HKEYS: Operation = Operation {
     run: Run::Read(|args| all(args, |pair| pair.name)),
 };
 
-/// Returns all values.
-pub const HVALS: Operation = Operation {
+pub(crate) const HVALS: Operation = Operation {
     name: "HVALS",
     words: "key",
     summary: "Returns all values of a hash.",
@@ -91,8 +86,7 @@ pub const HVALS: Operation = Operation {
     run: Run::Read(|args| all(args, |pair| pair.value)),
 };
 
-/// Counts fields.
-pub const HLEN: Operation = Operation {
+pub(crate) const HLEN: Operation = Operation {
     name: "HLEN",
     words: "key",
     summary: "Returns the number of fields in a hash.",
@@ -104,13 +98,9 @@ pub const HLEN: Operation = Operation {
     }),
 };
 
-/// Checks whether a field exists.
-pub const HEXISTS: Operation = Operation {
+pub(crate) const HEXISTS: Operation = Operation {
     name: "HEXISTS",
-    words: "key field",
     summary: "Returns whether a hash has a field.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| {
@@ -119,15 +109,12 @@ pub const HEXISTS: Operation = Operation {
             Ok(Output::Integer(exists.into()))
         }))
     }),
+    ..HGET
 };
 
-/// Returns the length of a value.
-pub const HSTRLEN: Operation = Operation {
+pub(crate) const HSTRLEN: Operation = Operation {
     name: "HSTRLEN",
-    words: "key field",
     summary: "Returns the length of a hash field's value.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| {
@@ -136,10 +123,10 @@ pub const HSTRLEN: Operation = Operation {
             Ok(Output::count(value.map_or(0, Item::len)))
         }))
     }),
+    ..HGET
 };
 
-/// Returns random fields.
-pub const HRANDFIELD: Operation = Operation {
+pub(crate) const HRANDFIELD: Operation = Operation {
     name: "HRANDFIELD",
     words: "key [count [WITHVALUES]]",
     summary: "Returns random fields of a hash. A negative count allows duplicates.",
@@ -150,8 +137,7 @@ pub const HRANDFIELD: Operation = Operation {
     }),
 };
 
-/// Iterates with a cursor.
-pub const HSCAN: Operation = Operation {
+pub(crate) const HSCAN: Operation = Operation {
     name: "HSCAN",
     words: scan::WORDS,
     summary: "Iterates over a hash. The cursor starts and ends at 0.",

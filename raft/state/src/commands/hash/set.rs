@@ -10,8 +10,7 @@ use crate::entry::call::Output;
 use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
 
-/// Sets fields.
-pub const HSET: Operation = Operation {
+pub(crate) const HSET: Operation = Operation {
     name: "HSET",
     words: "key field value [field value ...]",
     summary: "Sets hash fields and returns the number added.",
@@ -20,18 +19,14 @@ pub const HSET: Operation = Operation {
     run: Run::Write(|args| set(args, Output::count)),
 };
 
-/// Its old form.
-pub const HMSET: Operation = Operation {
+pub(crate) const HMSET: Operation = Operation {
     name: "HMSET",
-    words: "key field value [field value ...]",
     summary: "Sets hash fields.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Write(|args| set(args, |_new| Output::Done)),
+    ..HSET
 };
 
-/// Sets a field unless it exists.
-pub const HSETNX: Operation = Operation {
+pub(crate) const HSETNX: Operation = Operation {
     name: "HSETNX",
     words: "key field value",
     summary: "Sets a hash field only if it does not exist.",
@@ -50,8 +45,7 @@ pub const HSETNX: Operation = Operation {
     }),
 };
 
-/// Removes fields.
-pub const HDEL: Operation = Operation {
+pub(crate) const HDEL: Operation = Operation {
     name: "HDEL",
     words: "key field [field ...]",
     summary: "Deletes hash fields and returns the number deleted.",
@@ -69,8 +63,7 @@ pub const HDEL: Operation = Operation {
     }),
 };
 
-/// Increments an integer field.
-pub const HINCRBY: Operation = Operation {
+pub(crate) const HINCRBY: Operation = Operation {
     name: "HINCRBY",
     words: "key field increment",
     summary: "Increments a hash field by an integer.",
@@ -95,13 +88,9 @@ pub const HINCRBY: Operation = Operation {
     }),
 };
 
-/// Increments a float field.
-pub const HINCRBYFLOAT: Operation = Operation {
+pub(crate) const HINCRBYFLOAT: Operation = Operation {
     name: "HINCRBYFLOAT",
-    words: "key field increment",
     summary: "Increments a hash field by a floating-point number.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.value()?);
         if long_float(by.as_bytes())?.is_infinite() {
@@ -119,6 +108,7 @@ pub const HINCRBYFLOAT: Operation = Operation {
             Ok(Output::Bytes(sum?.into()))
         }))
     }),
+    ..HINCRBY
 };
 
 fn set(args: &mut Args<'_>, answer: fn(usize) -> Output) -> Result<Write, Failure> {

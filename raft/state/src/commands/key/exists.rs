@@ -4,8 +4,7 @@ use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Counts the keys that exist.
-pub const EXISTS: Operation = Operation {
+pub(crate) const EXISTS: Operation = Operation {
     name: "EXISTS",
     words: "key [key ...]",
     summary: "Returns how many of the keys exist. A repeated key counts each time.",
@@ -51,8 +50,7 @@ pub const RANDOMKEY: Operation = Operation {
     }),
 };
 
-/// Returns the type of a key.
-pub const TYPE: Operation = Operation {
+pub(crate) const TYPE: Operation = Operation {
     name: "TYPE",
     words: "key",
     summary: "Returns a key's type: string, hash, list, set, zset, stream, MBbloom-- (Bloom filter) or none.",

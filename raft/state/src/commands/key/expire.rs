@@ -8,8 +8,7 @@ use crate::entry::call::Output;
 use crate::keyspace::Edit;
 use crate::permissions::Category;
 
-/// Sets a time to live in seconds.
-pub const EXPIRE: Operation = Operation {
+pub(crate) const EXPIRE: Operation = Operation {
     name: "EXPIRE",
     words: "key seconds [NX|XX|GT|LT]",
     summary: "Sets a key's TTL in seconds.",
@@ -18,8 +17,7 @@ pub const EXPIRE: Operation = Operation {
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
 
-/// Sets a time to live in milliseconds.
-pub const PEXPIRE: Operation = Operation {
+pub(crate) const PEXPIRE: Operation = Operation {
     name: "PEXPIRE",
     words: "key milliseconds [NX|XX|GT|LT]",
     summary: "Sets a key's TTL in milliseconds.",
@@ -28,8 +26,7 @@ pub const PEXPIRE: Operation = Operation {
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
 };
 
-/// Sets a deadline in seconds.
-pub const EXPIREAT: Operation = Operation {
+pub(crate) const EXPIREAT: Operation = Operation {
     name: "EXPIREAT",
     words: "key unix-time-seconds [NX|XX|GT|LT]",
     summary: "Sets a key's expiry as a Unix time.",
@@ -38,14 +35,12 @@ pub const EXPIREAT: Operation = Operation {
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
 };
 
-/// Sets a deadline in milliseconds.
-pub const PEXPIREAT: Operation = Operation {
+pub(crate) const PEXPIREAT: Operation = Operation {
     name: "PEXPIREAT",
     words: "key unix-time-milliseconds [NX|XX|GT|LT]",
     summary: "Like EXPIREAT, in milliseconds.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
+    ..EXPIREAT
 };
 
 const NX_ALONE: &str = "NX and XX, GT or LT options at the same time are not compatible";

@@ -8,8 +8,7 @@ use crate::keyspace::map::Pair;
 use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
 
-/// Returns a part of a collection.
-pub const ITEMS: Operation = Operation {
+pub(crate) const ITEMS: Operation = Operation {
     name: "ITEMS",
     words: "key place count",
     summary: "Iterates over a collection. Returns its type, revision, next cursor, a page of elements, and any hash field expiries. The cursor starts and ends at 0.",

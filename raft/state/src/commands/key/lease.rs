@@ -13,8 +13,7 @@ use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// The lease gives a missing key a version, which conditional writes compare with.
-pub const MISSLEASE: Operation = Operation {
+pub(crate) const MISSLEASE: Operation = Operation {
     name: "MISSLEASE",
     words: "key milliseconds",
     summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",

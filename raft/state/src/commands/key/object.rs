@@ -17,8 +17,7 @@ const PACKED_BYTES_MAX: usize = 64;
 /// Most members of an intset.
 const NUMBERS_MAX: usize = 512;
 
-/// Returns a value's encoding, in Redis's terms.
-pub const OBJECT: Operation = Operation {
+pub(crate) const OBJECT: Operation = Operation {
     name: "OBJECT",
     words: "ENCODING|REFCOUNT key",
     summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
@@ -44,8 +43,7 @@ pub const OBJECT: Operation = Operation {
     }),
 };
 
-/// Returns a key's memory usage.
-pub const MEMORY: Operation = Operation {
+pub(crate) const MEMORY: Operation = Operation {
     name: "MEMORY",
     words: "USAGE key [SAMPLES count]",
     summary: "Returns the memory usage of a key in bytes.",

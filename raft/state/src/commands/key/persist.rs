@@ -5,8 +5,7 @@ use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Takes the deadline away.
-pub const PERSIST: Operation = Operation {
+pub(crate) const PERSIST: Operation = Operation {
     name: "PERSIST",
     words: "key",
     summary: "Removes a key's TTL.",

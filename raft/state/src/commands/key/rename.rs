@@ -8,8 +8,7 @@ use crate::entry::call::Output;
 use crate::keyspace::Edit;
 use crate::permissions::Category;
 
-/// Moves a value.
-pub const RENAME: Operation = Operation {
+pub(crate) const RENAME: Operation = Operation {
     name: "RENAME",
     words: "key newkey",
     summary: "Renames a key, overwriting the destination.",
@@ -21,21 +20,17 @@ pub const RENAME: Operation = Operation {
     }),
 };
 
-/// Moves a value unless the target exists.
-pub const RENAMENX: Operation = Operation {
+pub(crate) const RENAMENX: Operation = Operation {
     name: "RENAMENX",
-    words: "key newkey",
     summary: "Renames a key only if the destination does not exist.",
-    category: Category::Keyspace,
-    keys: Keys::TWO,
     run: Run::Write(|args| {
         let (from, to) = (args.key()?, args.key()?);
         Ok(Box::new(move |edit| Ok(Output::Integer(rename(edit, &from, &to, false)?.into()))))
     }),
+    ..RENAME
 };
 
-/// Copies a value.
-pub const COPY: Operation = Operation {
+pub(crate) const COPY: Operation = Operation {
     name: "COPY",
     words: "source destination [DB 0] [REPLACE]",
     summary: "Copies a key. Overwrites the destination only with REPLACE.",

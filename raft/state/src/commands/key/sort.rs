@@ -22,8 +22,7 @@ use crate::keyspace::View;
 use crate::keyspace::collection::{Collection, Content};
 use crate::permissions::Category;
 
-/// Sorts, and may store the result.
-pub const SORT: Operation = Operation {
+pub(crate) const SORT: Operation = Operation {
     name: "SORT",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]",
     summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
@@ -48,16 +47,15 @@ pub const SORT: Operation = Operation {
 };
 
 /// Sorts. A [`SORT`] that stores nothing becomes this.
-pub const SORT_RO: Operation = Operation {
+pub(crate) const SORT_RO: Operation = Operation {
     name: "SORT_RO",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
     summary: "Read-only variant of SORT.",
-    category: Category::Keyspace,
-    keys: Keys::SORTED,
     run: Run::Read(|args| {
         let sort = Sort::parse(args, false)?;
         Ok(Box::new(move |view| sort.answer(view)))
     }),
+    ..SORT
 };
 
 /// In a pattern: the item.

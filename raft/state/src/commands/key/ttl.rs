@@ -12,8 +12,7 @@ const ABSENT: i64 = -2;
 /// The key lives for ever.
 const FOR_EVER: i64 = -1;
 
-/// The remaining TTL, in seconds.
-pub const TTL: Operation = Operation {
+pub(crate) const TTL: Operation = Operation {
     name: "TTL",
     words: "key",
     summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
@@ -22,18 +21,14 @@ pub const TTL: Operation = Operation {
     run: Run::Read(|args| ttl(args, |deadline, now| rounded(deadline - now))),
 };
 
-/// The remaining TTL, in milliseconds.
-pub const PTTL: Operation = Operation {
+pub(crate) const PTTL: Operation = Operation {
     name: "PTTL",
-    words: "key",
     summary: "Like TTL, in milliseconds.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, now| deadline - now)),
+    ..TTL
 };
 
-/// The deadline, in seconds.
-pub const EXPIRETIME: Operation = Operation {
+pub(crate) const EXPIRETIME: Operation = Operation {
     name: "EXPIRETIME",
     words: "key",
     summary: "Returns a key's expiry as a Unix time in seconds: -1 if none, -2 if missing.",
@@ -42,14 +37,11 @@ pub const EXPIRETIME: Operation = Operation {
     run: Run::Read(|args| ttl(args, |deadline, _now| rounded(deadline))),
 };
 
-/// The deadline, in milliseconds.
-pub const PEXPIRETIME: Operation = Operation {
+pub(crate) const PEXPIRETIME: Operation = Operation {
     name: "PEXPIRETIME",
-    words: "key",
     summary: "Like EXPIRETIME, in milliseconds.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
     run: Run::Read(|args| ttl(args, |deadline, _now| deadline)),
+    ..EXPIRETIME
 };
 
 fn ttl(args: &mut Args<'_>, show: fn(i64, i64) -> i64) -> Result<Read, Failure> {

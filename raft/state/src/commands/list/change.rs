@@ -6,8 +6,7 @@ use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Replaces an item.
-pub const LSET: Operation = Operation {
+pub(crate) const LSET: Operation = Operation {
     name: "LSET",
     words: "key index item",
     summary: "Sets a list element by index; -1 is the last.",
@@ -28,8 +27,7 @@ pub const LSET: Operation = Operation {
     }),
 };
 
-/// Puts an item beside another.
-pub const LINSERT: Operation = Operation {
+pub(crate) const LINSERT: Operation = Operation {
     name: "LINSERT",
     words: "key BEFORE|AFTER pivot item",
     summary: "Inserts an element before or after a pivot. Returns the list's length, or -1 if the pivot is missing.",
@@ -64,8 +62,7 @@ pub const LINSERT: Operation = Operation {
     }),
 };
 
-/// Removes items.
-pub const LREM: Operation = Operation {
+pub(crate) const LREM: Operation = Operation {
     name: "LREM",
     words: "key count item",
     summary: "Removes up to count matching elements from a list: from the tail if negative, all if 0. Returns the number removed.",
@@ -97,8 +94,7 @@ pub const LREM: Operation = Operation {
     }),
 };
 
-/// Removes what is outside of a range.
-pub const LTRIM: Operation = Operation {
+pub(crate) const LTRIM: Operation = Operation {
     name: "LTRIM",
     words: "key start stop",
     summary: "Trims a list to an inclusive index range; -1 is the last.",

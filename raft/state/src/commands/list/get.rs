@@ -6,8 +6,7 @@ use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Counts items.
-pub const LLEN: Operation = Operation {
+pub(crate) const LLEN: Operation = Operation {
     name: "LLEN",
     words: "key",
     summary: "Returns the length of a list.",
@@ -21,8 +20,7 @@ pub const LLEN: Operation = Operation {
     }),
 };
 
-/// Returns an item.
-pub const LINDEX: Operation = Operation {
+pub(crate) const LINDEX: Operation = Operation {
     name: "LINDEX",
     words: "key index",
     summary: "Returns a list element by index; -1 is the last.",
@@ -38,8 +36,7 @@ pub const LINDEX: Operation = Operation {
     }),
 };
 
-/// Returns several items.
-pub const LRANGE: Operation = Operation {
+pub(crate) const LRANGE: Operation = Operation {
     name: "LRANGE",
     words: "key start stop",
     summary: "Returns the list elements in an inclusive index range; -1 is the last.",
@@ -58,8 +55,7 @@ pub const LRANGE: Operation = Operation {
     }),
 };
 
-/// Finds items.
-pub const LPOS: Operation = Operation {
+pub(crate) const LPOS: Operation = Operation {
     name: "LPOS",
     words: "key item [RANK rank] [COUNT count] [MAXLEN length]",
     summary: "Returns the indexes of matching list elements.",

@@ -11,8 +11,7 @@ use crate::keyspace::Edit;
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;
 
-/// Takes items from the front.
-pub const LPOP: Operation = Operation {
+pub(crate) const LPOP: Operation = Operation {
     name: "LPOP",
     words: "key [count]",
     summary: "Removes and returns the first elements of a list.",
@@ -21,18 +20,14 @@ pub const LPOP: Operation = Operation {
     run: Run::Write(|args| pop(args, End::Left)),
 };
 
-/// Takes items from the back.
-pub const RPOP: Operation = Operation {
+pub(crate) const RPOP: Operation = Operation {
     name: "RPOP",
-    words: "key [count]",
     summary: "Removes and returns the last elements of a list.",
-    category: Category::List,
-    keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Right)),
+    ..LPOP
 };
 
-/// Takes items from the first list that has any.
-pub const LMPOP: Operation = Operation {
+pub(crate) const LMPOP: Operation = Operation {
     name: "LMPOP",
     words: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
@@ -41,8 +36,7 @@ pub const LMPOP: Operation = Operation {
     run: Run::Write(pop_several),
 };
 
-/// Pops from the front, blocking while the list is empty.
-pub const BLPOP: Operation = Operation {
+pub(crate) const BLPOP: Operation = Operation {
     name: "BLPOP",
     words: "key [key ...] timeout",
     summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
@@ -51,18 +45,14 @@ pub const BLPOP: Operation = Operation {
     run: Run::Write(|args| pop_one(args, End::Left)),
 };
 
-/// Pops from the back, blocking while the list is empty.
-pub const BRPOP: Operation = Operation {
+pub(crate) const BRPOP: Operation = Operation {
     name: "BRPOP",
-    words: "key [key ...] timeout",
     summary: "Like BLPOP, from the tail.",
-    category: Category::List,
-    keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Right)),
+    ..BLPOP
 };
 
-/// Pops items, blocking while there are none.
-pub const BLMPOP: Operation = Operation {
+pub(crate) const BLMPOP: Operation = Operation {
     name: "BLMPOP",
     words: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Blocking variant of LMPOP.",
@@ -76,8 +66,7 @@ pub const BLMPOP: Operation = Operation {
     }),
 };
 
-/// Moves an item.
-pub const LMOVE: Operation = Operation {
+pub(crate) const LMOVE: Operation = Operation {
     name: "LMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT",
     summary: "Pops an element from one list, pushes it to another, and returns it.",
@@ -86,22 +75,19 @@ pub const LMOVE: Operation = Operation {
     run: Run::Write(move_between),
 };
 
-/// Moves an item, blocking while there is none.
-pub const BLMOVE: Operation = Operation {
+pub(crate) const BLMOVE: Operation = Operation {
     name: "BLMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
     summary: "Blocking variant of LMOVE.",
-    category: Category::List,
-    keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_between(args)?;
         wait_timeout(args.bytes()?)?;
         Ok(moves)
     }),
+    ..LMOVE
 };
 
-/// Its old form.
-pub const RPOPLPUSH: Operation = Operation {
+pub(crate) const RPOPLPUSH: Operation = Operation {
     name: "RPOPLPUSH",
     words: "source destination",
     summary: "Moves the tail of one list to the head of another, and returns it.",
@@ -110,18 +96,16 @@ pub const RPOPLPUSH: Operation = Operation {
     run: Run::Write(move_to_front),
 };
 
-/// The old form of [`BLMOVE`].
-pub const BRPOPLPUSH: Operation = Operation {
+pub(crate) const BRPOPLPUSH: Operation = Operation {
     name: "BRPOPLPUSH",
     words: "source destination timeout",
     summary: "Blocking variant of RPOPLPUSH.",
-    category: Category::List,
-    keys: Keys::TWO,
     run: Run::Write(|args| {
         let moves = move_to_front(args)?;
         wait_timeout(args.bytes()?)?;
         Ok(moves)
     }),
+    ..RPOPLPUSH
 };
 
 /// Parses an optional `COUNT` and its number.

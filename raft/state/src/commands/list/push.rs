@@ -6,8 +6,7 @@ use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Pushes items at the front.
-pub const LPUSH: Operation = Operation {
+pub(crate) const LPUSH: Operation = Operation {
     name: "LPUSH",
     words: "key item [item ...]",
     summary: "Prepends elements to a list and returns its length.",
@@ -16,34 +15,25 @@ pub const LPUSH: Operation = Operation {
     run: Run::Write(|args| push(args, End::Left, true)),
 };
 
-/// Pushes items at the back.
-pub const RPUSH: Operation = Operation {
+pub(crate) const RPUSH: Operation = Operation {
     name: "RPUSH",
-    words: "key item [item ...]",
     summary: "Appends elements to a list and returns its length.",
-    category: Category::List,
-    keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Right, true)),
+    ..LPUSH
 };
 
-/// Pushes items at the front of an existing list.
-pub const LPUSHX: Operation = Operation {
+pub(crate) const LPUSHX: Operation = Operation {
     name: "LPUSHX",
-    words: "key item [item ...]",
     summary: "Like LPUSH, but only if the list exists.",
-    category: Category::List,
-    keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Left, false)),
+    ..LPUSH
 };
 
-/// Pushes items at the back of an existing list.
-pub const RPUSHX: Operation = Operation {
+pub(crate) const RPUSHX: Operation = Operation {
     name: "RPUSHX",
-    words: "key item [item ...]",
     summary: "Like RPUSH, but only if the list exists.",
-    category: Category::List,
-    keys: Keys::FIRST,
     run: Run::Write(|args| push(args, End::Right, false)),
+    ..RPUSH
 };
 
 fn push(args: &mut Args<'_>, end: End, creates: bool) -> Result<Write, Failure> {

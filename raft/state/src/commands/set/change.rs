@@ -6,8 +6,7 @@ use crate::entry::call::Output;
 use crate::keyspace::map::Pair;
 use crate::permissions::Category;
 
-/// Adds members.
-pub const SADD: Operation = Operation {
+pub(crate) const SADD: Operation = Operation {
     name: "SADD",
     words: "key member [member ...]",
     summary: "Adds members to a set and returns the number added.",
@@ -24,13 +23,9 @@ pub const SADD: Operation = Operation {
     }),
 };
 
-/// Removes members.
-pub const SREM: Operation = Operation {
+pub(crate) const SREM: Operation = Operation {
     name: "SREM",
-    words: "key member [member ...]",
     summary: "Removes members from a set and returns the number removed.",
-    category: Category::Set,
-    keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);
         Ok(Box::new(move |edit| {
@@ -40,10 +35,10 @@ pub const SREM: Operation = Operation {
             Ok(Output::count(removed?))
         }))
     }),
+    ..SADD
 };
 
-/// Moves a member.
-pub const SMOVE: Operation = Operation {
+pub(crate) const SMOVE: Operation = Operation {
     name: "SMOVE",
     words: "source destination member",
     summary: "Moves a member from one set to another.",
@@ -65,8 +60,7 @@ pub const SMOVE: Operation = Operation {
     }),
 };
 
-/// Pops random members.
-pub const SPOP: Operation = Operation {
+pub(crate) const SPOP: Operation = Operation {
     name: "SPOP",
     words: "key [count]",
     summary: "Removes and returns random members of a set.",

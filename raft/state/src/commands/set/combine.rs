@@ -12,8 +12,7 @@ use crate::keyspace::map::Pair;
 use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
 
-/// The union.
-pub const SUNION: Operation = Operation {
+pub(crate) const SUNION: Operation = Operation {
     name: "SUNION",
     words: "key [key ...]",
     summary: "Returns the union of sets.",
@@ -22,28 +21,21 @@ pub const SUNION: Operation = Operation {
     run: Run::Read(|args| read(args, union)),
 };
 
-/// The intersection.
-pub const SINTER: Operation = Operation {
+pub(crate) const SINTER: Operation = Operation {
     name: "SINTER",
-    words: "key [key ...]",
     summary: "Returns the intersection of sets.",
-    category: Category::Set,
-    keys: Keys::ALL,
     run: Run::Read(|args| read(args, common)),
+    ..SUNION
 };
 
-/// The difference.
-pub const SDIFF: Operation = Operation {
+pub(crate) const SDIFF: Operation = Operation {
     name: "SDIFF",
-    words: "key [key ...]",
     summary: "Returns the difference between the first set and the others.",
-    category: Category::Set,
-    keys: Keys::ALL,
     run: Run::Read(|args| read(args, difference)),
+    ..SUNION
 };
 
-/// Stores the union.
-pub const SUNIONSTORE: Operation = Operation {
+pub(crate) const SUNIONSTORE: Operation = Operation {
     name: "SUNIONSTORE",
     words: "destination key [key ...]",
     summary: "Stores the union of sets and returns its size.",
@@ -52,28 +44,21 @@ pub const SUNIONSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, union)),
 };
 
-/// Stores the intersection.
-pub const SINTERSTORE: Operation = Operation {
+pub(crate) const SINTERSTORE: Operation = Operation {
     name: "SINTERSTORE",
-    words: "destination key [key ...]",
     summary: "Stores the intersection of sets and returns its size.",
-    category: Category::Set,
-    keys: Keys::ALL,
     run: Run::Copy(|args| store(args, common)),
+    ..SUNIONSTORE
 };
 
-/// Stores the difference.
-pub const SDIFFSTORE: Operation = Operation {
+pub(crate) const SDIFFSTORE: Operation = Operation {
     name: "SDIFFSTORE",
-    words: "destination key [key ...]",
     summary: "Stores the difference of sets and returns its size.",
-    category: Category::Set,
-    keys: Keys::ALL,
     run: Run::Copy(|args| store(args, difference)),
+    ..SUNIONSTORE
 };
 
-/// Counts the intersection.
-pub const SINTERCARD: Operation = Operation {
+pub(crate) const SINTERCARD: Operation = Operation {
     name: "SINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
     summary: "Returns the size of the intersection of sets, up to a limit.",

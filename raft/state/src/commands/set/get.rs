@@ -5,8 +5,7 @@ use crate::commands::{Failure, Keys, Operation, Run, scan};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Checks whether a member exists.
-pub const SISMEMBER: Operation = Operation {
+pub(crate) const SISMEMBER: Operation = Operation {
     name: "SISMEMBER",
     words: "key member",
     summary: "Returns whether a set has a member.",
@@ -22,13 +21,10 @@ pub const SISMEMBER: Operation = Operation {
     }),
 };
 
-/// Checks several members.
-pub const SMISMEMBER: Operation = Operation {
+pub(crate) const SMISMEMBER: Operation = Operation {
     name: "SMISMEMBER",
     words: "key member [member ...]",
     summary: "Like SISMEMBER, for multiple members.",
-    category: Category::Set,
-    keys: Keys::FIRST,
     run: Run::Read(|args| {
         let (key, members) = (args.key()?, args.values()?);
         Ok(Box::new(move |view| {
@@ -40,10 +36,10 @@ pub const SMISMEMBER: Operation = Operation {
             Ok(Output::List(are_members.collect()))
         }))
     }),
+    ..SISMEMBER
 };
 
-/// Counts members.
-pub const SCARD: Operation = Operation {
+pub(crate) const SCARD: Operation = Operation {
     name: "SCARD",
     words: "key",
     summary: "Returns the number of members in a set.",
@@ -57,8 +53,7 @@ pub const SCARD: Operation = Operation {
     }),
 };
 
-/// Returns all members.
-pub const SMEMBERS: Operation = Operation {
+pub(crate) const SMEMBERS: Operation = Operation {
     name: "SMEMBERS",
     words: "key",
     summary: "Returns all members of a set.",
@@ -76,8 +71,7 @@ pub const SMEMBERS: Operation = Operation {
     }),
 };
 
-/// Returns random members.
-pub const SRANDMEMBER: Operation = Operation {
+pub(crate) const SRANDMEMBER: Operation = Operation {
     name: "SRANDMEMBER",
     words: "key [count]",
     summary: "Returns random members of a set. A negative count allows duplicates.",
@@ -86,8 +80,7 @@ pub const SRANDMEMBER: Operation = Operation {
     run: Run::Read(|args| scan::random(args, "", Set::names, |_pair| Output::Nil)),
 };
 
-/// Iterates with a cursor.
-pub const SSCAN: Operation = Operation {
+pub(crate) const SSCAN: Operation = Operation {
     name: "SSCAN",
     words: scan::WORDS,
     summary: "Iterates over a set. The cursor starts and ends at 0.",

@@ -11,8 +11,7 @@ use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Adds an entry.
-pub const XADD: Operation = Operation {
+pub(crate) const XADD: Operation = Operation {
     name: "XADD",
     words: "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
     summary: "Appends an entry to a stream and returns its ID; * generates one.",
@@ -21,8 +20,7 @@ pub const XADD: Operation = Operation {
     run: Run::Write(add),
 };
 
-/// Removes the oldest entries.
-pub const XTRIM: Operation = Operation {
+pub(crate) const XTRIM: Operation = Operation {
     name: "XTRIM",
     words: "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
     summary: "Trims a stream to a maximum length or minimum ID, approximately with ~. Returns the number of entries removed.",
@@ -49,8 +47,7 @@ pub const XTRIM: Operation = Operation {
     }),
 };
 
-/// Removes entries.
-pub const XDEL: Operation = Operation {
+pub(crate) const XDEL: Operation = Operation {
     name: "XDEL",
     words: "key id [id ...]",
     summary: "Deletes stream entries and returns the number deleted.",
@@ -67,8 +64,7 @@ pub const XDEL: Operation = Operation {
     }),
 };
 
-/// Sets the last id.
-pub const XSETID: Operation = Operation {
+pub(crate) const XSETID: Operation = Operation {
     name: "XSETID",
     words: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
     summary: "Sets a stream's last ID. New entries get greater IDs.",

@@ -14,8 +14,7 @@ use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Acknowledges entries.
-pub const XACK: Operation = Operation {
+pub(crate) const XACK: Operation = Operation {
     name: "XACK",
     words: "key group id [id ...]",
     summary: "Acknowledges a group's pending entries and returns their number.",
@@ -33,8 +32,7 @@ pub const XACK: Operation = Operation {
     }),
 };
 
-/// Lists pending entries.
-pub const XPENDING: Operation = Operation {
+pub(crate) const XPENDING: Operation = Operation {
     name: "XPENDING",
     words: "key group [[IDLE min-idle-time] start end count [consumer]]",
     summary: "Returns a summary of a group's pending entries, or a range of them with ID, consumer, idle milliseconds and delivery count.",
@@ -52,8 +50,7 @@ pub const XPENDING: Operation = Operation {
     }),
 };
 
-/// Claims entries.
-pub const XCLAIM: Operation = Operation {
+pub(crate) const XCLAIM: Operation = Operation {
     name: "XCLAIM",
     words: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
     summary: "Transfers idle pending entries to a consumer and returns them.",
@@ -62,14 +59,12 @@ pub const XCLAIM: Operation = Operation {
     run: Run::Write(claim),
 };
 
-/// Finds and claims idle entries.
-pub const XAUTOCLAIM: Operation = Operation {
+pub(crate) const XAUTOCLAIM: Operation = Operation {
     name: "XAUTOCLAIM",
     words: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
     summary: "Like XCLAIM, scanning from an ID. Returns the next cursor, the claimed entries, and the IDs of deleted entries.",
-    category: Category::Stream,
-    keys: Keys::FIRST,
     run: Run::Write(claim_next),
+    ..XCLAIM
 };
 
 /// Default count of `XAUTOCLAIM`. It scans up to `VISITS_EACH` entries for each.

@@ -15,8 +15,7 @@ use crate::entry::call::Output;
 use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
 
-/// Describes a stream.
-pub const XINFO: Operation = Operation {
+pub(crate) const XINFO: Operation = Operation {
     name: "XINFO",
     words: "STREAM|GROUPS|CONSUMERS key [group] [FULL [COUNT count]]",
     summary: "Describes a stream, its groups, or a group's consumers.",

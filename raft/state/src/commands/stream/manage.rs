@@ -12,8 +12,7 @@ use crate::entry::call::Output;
 use crate::keyspace::collection::Content;
 use crate::permissions::Category;
 
-/// Creates and destroys groups.
-pub const XGROUP: Operation = Operation {
+pub(crate) const XGROUP: Operation = Operation {
     name: "XGROUP",
     words: "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id|$|consumer] [MKSTREAM] [ENTRIESREAD entries-read]",
     summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",

@@ -13,8 +13,7 @@ use crate::entry::call::Output;
 use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
 
-/// Loads exported parts.
-pub const XLOAD: Operation = Operation {
+pub(crate) const XLOAD: Operation = Operation {
     name: "XLOAD",
     words: "key item [item ...]",
     summary: "Restores a stream from the output of ITEMS.",

@@ -7,8 +7,7 @@ use crate::commands::{Failure, Keys, Operation, Read, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Counts entries.
-pub const XLEN: Operation = Operation {
+pub(crate) const XLEN: Operation = Operation {
     name: "XLEN",
     words: "key",
     summary: "Returns the number of entries in a stream.",
@@ -22,8 +21,7 @@ pub const XLEN: Operation = Operation {
     }),
 };
 
-/// Returns a range.
-pub const XRANGE: Operation = Operation {
+pub(crate) const XRANGE: Operation = Operation {
     name: "XRANGE",
     words: "key start end [COUNT count]",
     summary: "Returns the stream entries in an ID range. - and + are the lowest and highest IDs, and ( excludes an ID.",
@@ -32,14 +30,12 @@ pub const XRANGE: Operation = Operation {
     run: Run::Read(|args| range(args, false)),
 };
 
-/// Returns a range in reverse.
-pub const XREVRANGE: Operation = Operation {
+pub(crate) const XREVRANGE: Operation = Operation {
     name: "XREVRANGE",
     words: "key end start [COUNT count]",
     summary: "Like XRANGE, in reverse order.",
-    category: Category::Stream,
-    keys: Keys::FIRST,
     run: Run::Read(|args| range(args, true)),
+    ..XRANGE
 };
 
 fn range(args: &mut Args<'_>, reversed: bool) -> Result<Read, Failure> {

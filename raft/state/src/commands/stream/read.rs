@@ -19,8 +19,7 @@ use crate::keyspace::Edit;
 use crate::keyspace::stored::Typed;
 use crate::permissions::Category;
 
-/// Reads the entries after given ids.
-pub const XREAD: Operation = Operation {
+pub(crate) const XREAD: Operation = Operation {
     name: "XREAD",
     words: "[COUNT count] [BLOCK timeout] STREAMS key [key ...] id [id ...]",
     summary: "Returns up to count entries per stream after the given IDs; $ means only new ones. BLOCK waits up to that many milliseconds.",
@@ -44,8 +43,7 @@ pub const XREAD: Operation = Operation {
     }),
 };
 
-/// Reads for a group.
-pub const XREADGROUP: Operation = Operation {
+pub(crate) const XREADGROUP: Operation = Operation {
     name: "XREADGROUP",
     words: "GROUP group consumer [COUNT count] [BLOCK timeout] [NOACK] STREAMS key [key ...] id [id ...]",
     summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID.",
@@ -72,8 +70,7 @@ pub const XREADGROUP: Operation = Operation {
     }),
 };
 
-/// Counts what a group has not read.
-pub const XUNREAD: Operation = Operation {
+pub(crate) const XUNREAD: Operation = Operation {
     name: "XUNREAD",
     words: "key group",
     summary: "Returns the number of entries not yet delivered to a group.",

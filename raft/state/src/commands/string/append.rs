@@ -5,8 +5,7 @@ use crate::commands::{Keys, Operation, Run, limit};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Adds to the end of a value.
-pub const APPEND: Operation = Operation {
+pub(crate) const APPEND: Operation = Operation {
     name: "APPEND",
     words: "key value",
     summary: "Appends to a string and returns its length.",
@@ -24,8 +23,7 @@ pub const APPEND: Operation = Operation {
     }),
 };
 
-/// Writes over a part of a value.
-pub const SETRANGE: Operation = Operation {
+pub(crate) const SETRANGE: Operation = Operation {
     name: "SETRANGE",
     words: "key offset value",
     summary: "Overwrites a string from an offset and returns its length.",

@@ -8,8 +8,7 @@ use crate::entry::call::Output;
 use crate::keyspace::stored::Plain;
 use crate::permissions::Category;
 
-/// Reads and changes them.
-pub const BITFIELD: Operation = Operation {
+pub(crate) const BITFIELD: Operation = Operation {
     name: "BITFIELD",
     words: "key [GET encoding offset | [OVERFLOW WRAP|SAT|FAIL] SET encoding offset value | INCRBY encoding offset increment ...]",
     summary: "Gets, sets and increments integers of up to 64 bits at any offset in a string.",
@@ -32,13 +31,10 @@ pub const BITFIELD: Operation = Operation {
     }),
 };
 
-/// Reads them.
-pub const BITFIELD_RO: Operation = Operation {
+pub(crate) const BITFIELD_RO: Operation = Operation {
     name: "BITFIELD_RO",
     words: "key [GET encoding offset [GET encoding offset ...]]",
     summary: "Read-only variant of BITFIELD.",
-    category: Category::Bitmap,
-    keys: Keys::FIRST,
     run: Run::Read(|args| {
         let key = args.key()?;
         let steps = steps(args)?;
@@ -51,6 +47,7 @@ pub const BITFIELD_RO: Operation = Operation {
             Ok(Output::List(steps.iter().map(read).collect()))
         }))
     }),
+    ..BITFIELD
 };
 
 /// Where a number is.

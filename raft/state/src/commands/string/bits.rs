@@ -13,8 +13,7 @@ use crate::keyspace::View;
 use crate::keyspace::stored::Plain;
 use crate::permissions::Category;
 
-/// Returns a bit.
-pub const GETBIT: Operation = Operation {
+pub(crate) const GETBIT: Operation = Operation {
     name: "GETBIT",
     words: "key offset",
     summary: "Returns the bit at an offset.",
@@ -29,8 +28,7 @@ pub const GETBIT: Operation = Operation {
     }),
 };
 
-/// Sets a bit.
-pub const SETBIT: Operation = Operation {
+pub(crate) const SETBIT: Operation = Operation {
     name: "SETBIT",
     words: "key offset bit",
     summary: "Sets the bit at an offset and returns its old value.",
@@ -54,8 +52,7 @@ pub const SETBIT: Operation = Operation {
     }),
 };
 
-/// Counts bits.
-pub const BITCOUNT: Operation = Operation {
+pub(crate) const BITCOUNT: Operation = Operation {
     name: "BITCOUNT",
     words: "key [start end [BYTE|BIT]]",
     summary: "Counts the set bits in a string.",
@@ -85,8 +82,7 @@ pub const BITCOUNT: Operation = Operation {
     }),
 };
 
-/// Finds a bit.
-pub const BITPOS: Operation = Operation {
+pub(crate) const BITPOS: Operation = Operation {
     name: "BITPOS",
     words: "key bit [start [end [BYTE|BIT]]]",
     summary: "Finds the first set or clear bit in a string.",
@@ -118,8 +114,7 @@ pub const BITPOS: Operation = Operation {
     }),
 };
 
-/// Combines values bit by bit.
-pub const BITOP: Operation = Operation {
+pub(crate) const BITOP: Operation = Operation {
     name: "BITOP",
     words: "AND|OR|XOR|NOT destination key [key ...]",
     summary: "Stores the result of a bitwise operation and returns its length.",

@@ -10,8 +10,7 @@ use crate::entry::call::Output;
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;
 
-/// Returns a value.
-pub const GET: Operation = Operation {
+pub(crate) const GET: Operation = Operation {
     name: "GET",
     words: "key",
     summary: "Returns a value.",
@@ -26,8 +25,7 @@ pub const GET: Operation = Operation {
     }),
 };
 
-/// Returns the length of a value.
-pub const STRLEN: Operation = Operation {
+pub(crate) const STRLEN: Operation = Operation {
     name: "STRLEN",
     words: "key",
     summary: "Returns the length of a string.",
@@ -42,8 +40,7 @@ pub const STRLEN: Operation = Operation {
     }),
 };
 
-/// Returns a part of a value.
-pub const GETRANGE: Operation = Operation {
+pub(crate) const GETRANGE: Operation = Operation {
     name: "GETRANGE",
     words: "key start end",
     summary: "Returns a substring by inclusive byte offsets.",
@@ -64,8 +61,7 @@ fn part(args: &mut Args<'_>) -> Result<Read, Failure> {
     }))
 }
 
-/// Returns several values.
-pub const MGET: Operation = Operation {
+pub(crate) const MGET: Operation = Operation {
     name: "MGET",
     words: "key [key ...]",
     summary: "Returns the values of multiple keys; nil if missing or not a string.",

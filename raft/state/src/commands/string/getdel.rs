@@ -4,8 +4,7 @@ use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Returns a value and deletes its key.
-pub const GETDEL: Operation = Operation {
+pub(crate) const GETDEL: Operation = Operation {
     name: "GETDEL",
     words: "key",
     summary: "Returns a value and deletes its key.",

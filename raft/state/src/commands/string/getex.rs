@@ -6,8 +6,7 @@ use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Returns a value and sets when its key expires.
-pub const GETEX: Operation = Operation {
+pub(crate) const GETEX: Operation = Operation {
     name: "GETEX",
     words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
     summary: "Returns a value and sets its key's expiry.",

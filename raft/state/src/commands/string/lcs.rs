@@ -9,8 +9,7 @@ use crate::permissions::Category;
 /// Most pairs of bytes that are compared: the shard does nothing else meanwhile.
 const PAIRS_MAX: usize = 1 << 22;
 
-/// Finds the longest common subsequence.
-pub const LCS: Operation = Operation {
+pub(crate) const LCS: Operation = Operation {
     name: "LCS",
     words: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
     summary: "Returns the longest common subsequence of two strings.",

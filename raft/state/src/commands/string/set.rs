@@ -9,8 +9,7 @@ use crate::keyspace::Edit;
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;
 
-/// Stores a value.
-pub const SET: Operation = Operation {
+pub(crate) const SET: Operation = Operation {
     name: "SET",
     words: "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
     summary: "Stores a value.",
@@ -19,8 +18,7 @@ pub const SET: Operation = Operation {
     run: Run::Write(set),
 };
 
-/// Stores a value unless the key exists.
-pub const SETNX: Operation = Operation {
+pub(crate) const SETNX: Operation = Operation {
     name: "SETNX",
     words: "key value",
     summary: "Stores a value only if the key does not exist.",
@@ -38,8 +36,7 @@ pub const SETNX: Operation = Operation {
     }),
 };
 
-/// Stores a value for so many seconds.
-pub const SETEX: Operation = Operation {
+pub(crate) const SETEX: Operation = Operation {
     name: "SETEX",
     words: "key seconds value",
     summary: "Stores a value with a TTL in seconds.",
@@ -48,8 +45,7 @@ pub const SETEX: Operation = Operation {
     run: Run::Write(|args| set_for(args, SECOND)),
 };
 
-/// Stores a value for so many milliseconds.
-pub const PSETEX: Operation = Operation {
+pub(crate) const PSETEX: Operation = Operation {
     name: "PSETEX",
     words: "key milliseconds value",
     summary: "Stores a value with a TTL in milliseconds.",
@@ -58,13 +54,9 @@ pub const PSETEX: Operation = Operation {
     run: Run::Write(|args| set_for(args, MILLISECOND)),
 };
 
-/// Stores a value and returns the one before.
-pub const GETSET: Operation = Operation {
+pub(crate) const GETSET: Operation = Operation {
     name: "GETSET",
-    words: "key value",
     summary: "Stores a value and returns the old one.",
-    category: Category::String,
-    keys: Keys::FIRST,
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -73,10 +65,10 @@ pub const GETSET: Operation = Operation {
             Ok(before)
         }))
     }),
+    ..SETNX
 };
 
-/// Stores several values.
-pub const MSET: Operation = Operation {
+pub(crate) const MSET: Operation = Operation {
     name: "MSET",
     words: "key value [key value ...]",
     summary: "Atomically sets multiple keys.",
@@ -93,13 +85,9 @@ pub const MSET: Operation = Operation {
     }),
 };
 
-/// Stores several values, or none.
-pub const MSETNX: Operation = Operation {
+pub(crate) const MSETNX: Operation = Operation {
     name: "MSETNX",
-    words: "key value [key value ...]",
     summary: "Atomically sets multiple keys, only if none exists.",
-    category: Category::String,
-    keys: Keys::PAIRS,
     run: Run::Write(|args| {
         let pairs = pairs(args)?;
         Ok(Box::new(move |edit| {
@@ -112,6 +100,7 @@ pub const MSETNX: Operation = Operation {
             Ok(Output::Integer(absent.into()))
         }))
     }),
+    ..MSET
 };
 
 #[derive(Debug, Default)]

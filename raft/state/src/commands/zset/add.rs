@@ -9,8 +9,7 @@ use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Adds members.
-pub const ZADD: Operation = Operation {
+pub(crate) const ZADD: Operation = Operation {
     name: "ZADD",
     words: "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
     summary: "Adds members to a sorted set or updates their scores. Returns the number added, or with CH changed.",
@@ -19,8 +18,7 @@ pub const ZADD: Operation = Operation {
     run: Run::Write(add),
 };
 
-/// Adds to a score.
-pub const ZINCRBY: Operation = Operation {
+pub(crate) const ZINCRBY: Operation = Operation {
     name: "ZINCRBY",
     words: "key increment member",
     summary: "Increments the score of a sorted set member.",
@@ -39,8 +37,7 @@ pub const ZINCRBY: Operation = Operation {
     }),
 };
 
-/// Removes members.
-pub const ZREM: Operation = Operation {
+pub(crate) const ZREM: Operation = Operation {
     name: "ZREM",
     words: "key member [member ...]",
     summary: "Removes members from a sorted set and returns the number removed.",

@@ -17,8 +17,7 @@ use crate::keyspace::map::Map;
 use crate::keyspace::stored::{Stored, Typed};
 use crate::permissions::Category;
 
-/// The union.
-pub const ZUNION: Operation = Operation {
+pub(crate) const ZUNION: Operation = Operation {
     name: "ZUNION",
     words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
     summary: "Returns the union of sorted sets, summing scores by default.",
@@ -27,18 +26,14 @@ pub const ZUNION: Operation = Operation {
     run: Run::Read(|args| read(args, How::Any)),
 };
 
-/// The intersection.
-pub const ZINTER: Operation = Operation {
+pub(crate) const ZINTER: Operation = Operation {
     name: "ZINTER",
-    words: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
     summary: "Returns the intersection of sorted sets, summing scores by default.",
-    category: Category::SortedSet,
-    keys: Keys::COUNTED,
     run: Run::Read(|args| read(args, How::All)),
+    ..ZUNION
 };
 
-/// The difference.
-pub const ZDIFF: Operation = Operation {
+pub(crate) const ZDIFF: Operation = Operation {
     name: "ZDIFF",
     words: "numkeys key [key ...] [WITHSCORES]",
     summary: "Returns the difference between the first sorted set and the others.",
@@ -47,8 +42,7 @@ pub const ZDIFF: Operation = Operation {
     run: Run::Read(|args| read(args, How::First)),
 };
 
-/// Stores the union.
-pub const ZUNIONSTORE: Operation = Operation {
+pub(crate) const ZUNIONSTORE: Operation = Operation {
     name: "ZUNIONSTORE",
     words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
     summary: "Stores the result of ZUNION and returns its size.",
@@ -57,18 +51,14 @@ pub const ZUNIONSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, How::Any)),
 };
 
-/// Stores the intersection.
-pub const ZINTERSTORE: Operation = Operation {
+pub(crate) const ZINTERSTORE: Operation = Operation {
     name: "ZINTERSTORE",
-    words: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]",
     summary: "Stores the result of ZINTER and returns its size.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST_AND_COUNTED,
     run: Run::Copy(|args| store(args, How::All)),
+    ..ZUNIONSTORE
 };
 
-/// Stores the difference.
-pub const ZDIFFSTORE: Operation = Operation {
+pub(crate) const ZDIFFSTORE: Operation = Operation {
     name: "ZDIFFSTORE",
     words: "destination numkeys key [key ...]",
     summary: "Stores the result of ZDIFF and returns its size.",
@@ -77,8 +67,7 @@ pub const ZDIFFSTORE: Operation = Operation {
     run: Run::Copy(|args| store(args, How::First)),
 };
 
-/// Counts the intersection.
-pub const ZINTERCARD: Operation = Operation {
+pub(crate) const ZINTERCARD: Operation = Operation {
     name: "ZINTERCARD",
     words: "numkeys key [key ...] [LIMIT limit]",
     summary: "Returns the size of the intersection of sorted sets, up to a limit.",

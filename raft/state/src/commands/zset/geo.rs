@@ -28,8 +28,7 @@ use crate::entry::call::Output;
 use crate::keyspace::View;
 use crate::permissions::Category;
 
-/// Adds places.
-pub const GEOADD: Operation = Operation {
+pub(crate) const GEOADD: Operation = Operation {
     name: "GEOADD",
     words: "key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]",
     summary: "Adds or moves members of a geospatial index. Returns the number added, or with CH changed.",
@@ -63,8 +62,7 @@ pub const GEOADD: Operation = Operation {
     }),
 };
 
-/// Returns places.
-pub const GEOPOS: Operation = Operation {
+pub(crate) const GEOPOS: Operation = Operation {
     name: "GEOPOS",
     words: "key [member ...]",
     summary: "Returns the longitude and latitude of members.",
@@ -73,18 +71,14 @@ pub const GEOPOS: Operation = Operation {
     run: Run::Read(|args| each(args, |score| Place::of(score).output())),
 };
 
-/// Returns geohashes.
-pub const GEOHASH: Operation = Operation {
+pub(crate) const GEOHASH: Operation = Operation {
     name: "GEOHASH",
-    words: "key [member ...]",
     summary: "Returns the standard geohashes of members.",
-    category: Category::Geo,
-    keys: Keys::FIRST,
     run: Run::Read(|args| each(args, |score| Output::Bytes(Place::of(score).geohash().into()))),
+    ..GEOPOS
 };
 
-/// Returns a distance.
-pub const GEODIST: Operation = Operation {
+pub(crate) const GEODIST: Operation = Operation {
     name: "GEODIST",
     words: "key member1 member2 [M|KM|FT|MI]",
     summary: "Returns the distance between two members, in metres by default.",
@@ -105,8 +99,7 @@ pub const GEODIST: Operation = Operation {
     }),
 };
 
-/// Finds places.
-pub const GEOSEARCH: Operation = Operation {
+pub(crate) const GEOSEARCH: Operation = Operation {
     name: "GEOSEARCH",
     words: "key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     summary: "Returns the members within a circle or box around a point or member.",
@@ -121,8 +114,7 @@ pub const GEOSEARCH: Operation = Operation {
     }),
 };
 
-/// Finds places and stores them.
-pub const GEOSEARCHSTORE: Operation = Operation {
+pub(crate) const GEOSEARCHSTORE: Operation = Operation {
     name: "GEOSEARCHSTORE",
     words: "destination source FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius M|KM|FT|MI|BYBOX width height M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
     summary: "Stores the result of GEOSEARCH, optionally as distances, and returns its size.",

@@ -7,8 +7,7 @@ use crate::entry::call::Output;
 use crate::keyspace::map::Pair;
 use crate::permissions::Category;
 
-/// Returns a score.
-pub const ZSCORE: Operation = Operation {
+pub(crate) const ZSCORE: Operation = Operation {
     name: "ZSCORE",
     words: "key member",
     summary: "Returns the score of a sorted set member.",
@@ -24,8 +23,7 @@ pub const ZSCORE: Operation = Operation {
     }),
 };
 
-/// Returns several scores.
-pub const ZMSCORE: Operation = Operation {
+pub(crate) const ZMSCORE: Operation = Operation {
     name: "ZMSCORE",
     words: "key member [member ...]",
     summary: "Returns the scores of multiple sorted set members.",
@@ -42,8 +40,7 @@ pub const ZMSCORE: Operation = Operation {
     }),
 };
 
-/// Counts members.
-pub const ZCARD: Operation = Operation {
+pub(crate) const ZCARD: Operation = Operation {
     name: "ZCARD",
     words: "key",
     summary: "Returns the number of members in a sorted set.",
@@ -57,28 +54,21 @@ pub const ZCARD: Operation = Operation {
     }),
 };
 
-/// Returns the rank of a member.
-pub const ZRANK: Operation = Operation {
+pub(crate) const ZRANK: Operation = Operation {
     name: "ZRANK",
-    words: "key member",
     summary: "Returns a member's rank by ascending score.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Read(|args| rank(args, |_set, rank| rank)),
+    ..ZSCORE
 };
 
-/// Returns the reverse rank of a member.
-pub const ZREVRANK: Operation = Operation {
+pub(crate) const ZREVRANK: Operation = Operation {
     name: "ZREVRANK",
-    words: "key member",
     summary: "Returns a member's rank by descending score.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Read(|args| rank(args, |set, rank| set.len() - 1 - rank)),
+    ..ZSCORE
 };
 
-/// Returns random members.
-pub const ZRANDMEMBER: Operation = Operation {
+pub(crate) const ZRANDMEMBER: Operation = Operation {
     name: "ZRANDMEMBER",
     words: "key [count [WITHSCORES]]",
     summary: "Returns random members of a sorted set. A negative count allows duplicates.",
@@ -87,8 +77,7 @@ pub const ZRANDMEMBER: Operation = Operation {
     run: Run::Read(|args| scan::random(args, "WITHSCORES", SortedSet::names, score)),
 };
 
-/// Iterates with a cursor.
-pub const ZSCAN: Operation = Operation {
+pub(crate) const ZSCAN: Operation = Operation {
     name: "ZSCAN",
     words: scan::WORDS,
     summary: "Iterates over a sorted set. The cursor starts and ends at 0.",

@@ -11,8 +11,7 @@ use crate::entry::call::Output;
 use crate::keyspace::Edit;
 use crate::permissions::Category;
 
-/// Takes those with the lowest scores.
-pub const ZPOPMIN: Operation = Operation {
+pub(crate) const ZPOPMIN: Operation = Operation {
     name: "ZPOPMIN",
     words: "key [count]",
     summary: "Removes and returns the lowest-scoring members of a sorted set, with their scores.",
@@ -21,18 +20,14 @@ pub const ZPOPMIN: Operation = Operation {
     run: Run::Write(|args| pop(args, End::Min)),
 };
 
-/// Takes those with the highest scores.
-pub const ZPOPMAX: Operation = Operation {
+pub(crate) const ZPOPMAX: Operation = Operation {
     name: "ZPOPMAX",
-    words: "key [count]",
     summary: "Removes and returns the highest-scoring members of a sorted set, with their scores.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Write(|args| pop(args, End::Max)),
+    ..ZPOPMIN
 };
 
-/// Takes members of the first sorted set that has any.
-pub const ZMPOP: Operation = Operation {
+pub(crate) const ZMPOP: Operation = Operation {
     name: "ZMPOP",
     words: "numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
@@ -41,8 +36,7 @@ pub const ZMPOP: Operation = Operation {
     run: Run::Write(pop_several),
 };
 
-/// Pops the lowest score, blocking while there is none.
-pub const BZPOPMIN: Operation = Operation {
+pub(crate) const BZPOPMIN: Operation = Operation {
     name: "BZPOPMIN",
     words: "key [key ...] timeout",
     summary: "Like BZPOPMAX, for the lowest score.",
@@ -51,18 +45,14 @@ pub const BZPOPMIN: Operation = Operation {
     run: Run::Write(|args| pop_one(args, End::Min)),
 };
 
-/// Pops the highest score, blocking while there is none.
-pub const BZPOPMAX: Operation = Operation {
+pub(crate) const BZPOPMAX: Operation = Operation {
     name: "BZPOPMAX",
-    words: "key [key ...] timeout",
     summary: "Pops the highest-scoring member of the first non-empty sorted set, and returns the key, member and score. Blocks like BLPOP.",
-    category: Category::SortedSet,
-    keys: Keys::ALL_BUT_LAST,
     run: Run::Write(|args| pop_one(args, End::Max)),
+    ..BZPOPMIN
 };
 
-/// Pops members, blocking while there are none.
-pub const BZMPOP: Operation = Operation {
+pub(crate) const BZMPOP: Operation = Operation {
     name: "BZMPOP",
     words: "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Blocking variant of ZMPOP.",

@@ -12,8 +12,7 @@ use crate::entry::call::Output;
 use crate::keyspace::collection::Content;
 use crate::permissions::Category;
 
-/// Returns a range.
-pub const ZRANGE: Operation = Operation {
+pub(crate) const ZRANGE: Operation = Operation {
     name: "ZRANGE",
     words: "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
     summary: "Returns sorted set members in a rank, score or lexicographical range.",
@@ -22,8 +21,7 @@ pub const ZRANGE: Operation = Operation {
     run: Run::Read(|args| read(args, Form::Any)),
 };
 
-/// Stores a range.
-pub const ZRANGESTORE: Operation = Operation {
+pub(crate) const ZRANGESTORE: Operation = Operation {
     name: "ZRANGESTORE",
     words: "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
     summary: "Stores the result of ZRANGE and returns its size.",
@@ -51,8 +49,7 @@ pub const ZRANGESTORE: Operation = Operation {
     }),
 };
 
-/// Returns a range of ranks in reverse.
-pub const ZREVRANGE: Operation = Operation {
+pub(crate) const ZREVRANGE: Operation = Operation {
     name: "ZREVRANGE",
     words: "key start stop [WITHSCORES]",
     summary: "Returns sorted set members in a rank range, in reverse order.",
@@ -61,8 +58,7 @@ pub const ZREVRANGE: Operation = Operation {
     run: Run::Read(|args| read(args, Form::Ranks)),
 };
 
-/// Returns a range of scores.
-pub const ZRANGEBYSCORE: Operation = Operation {
+pub(crate) const ZRANGEBYSCORE: Operation = Operation {
     name: "ZRANGEBYSCORE",
     words: "key min max [WITHSCORES] [LIMIT offset count]",
     summary: "Returns sorted set members in a score range; ( excludes a score.",
@@ -71,18 +67,15 @@ pub const ZRANGEBYSCORE: Operation = Operation {
     run: Run::Read(|args| read(args, Form::Scores { reversed: false })),
 };
 
-/// Returns a range of scores in reverse.
-pub const ZREVRANGEBYSCORE: Operation = Operation {
+pub(crate) const ZREVRANGEBYSCORE: Operation = Operation {
     name: "ZREVRANGEBYSCORE",
     words: "key max min [WITHSCORES] [LIMIT offset count]",
     summary: "Like ZRANGEBYSCORE, in reverse order.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Scores { reversed: true })),
+    ..ZRANGEBYSCORE
 };
 
-/// Returns a range of names.
-pub const ZRANGEBYLEX: Operation = Operation {
+pub(crate) const ZRANGEBYLEX: Operation = Operation {
     name: "ZRANGEBYLEX",
     words: "key min max [LIMIT offset count]",
     summary: "Returns equal-score members in a lexicographical range. - and + are unbounded, [a is inclusive and (a exclusive.",
@@ -91,18 +84,15 @@ pub const ZRANGEBYLEX: Operation = Operation {
     run: Run::Read(|args| read(args, Form::Names { reversed: false })),
 };
 
-/// Returns a range of names in reverse.
-pub const ZREVRANGEBYLEX: Operation = Operation {
+pub(crate) const ZREVRANGEBYLEX: Operation = Operation {
     name: "ZREVRANGEBYLEX",
     words: "key max min [LIMIT offset count]",
     summary: "Like ZRANGEBYLEX, in reverse order.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Read(|args| read(args, Form::Names { reversed: true })),
+    ..ZRANGEBYLEX
 };
 
-/// Counts a range of scores.
-pub const ZCOUNT: Operation = Operation {
+pub(crate) const ZCOUNT: Operation = Operation {
     name: "ZCOUNT",
     words: "key min max",
     summary: "Counts the sorted set members in a score range.",
@@ -111,18 +101,14 @@ pub const ZCOUNT: Operation = Operation {
     run: Run::Read(|args| count(args, Form::Scores { reversed: false })),
 };
 
-/// Counts a range of names.
-pub const ZLEXCOUNT: Operation = Operation {
+pub(crate) const ZLEXCOUNT: Operation = Operation {
     name: "ZLEXCOUNT",
-    words: "key min max",
     summary: "Counts the members in a lexicographical range.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Read(|args| count(args, Form::Names { reversed: false })),
+    ..ZCOUNT
 };
 
-/// Removes a range of ranks.
-pub const ZREMRANGEBYRANK: Operation = Operation {
+pub(crate) const ZREMRANGEBYRANK: Operation = Operation {
     name: "ZREMRANGEBYRANK",
     words: "key start stop",
     summary: "Removes the members in a rank range and returns the number removed.",
@@ -131,24 +117,18 @@ pub const ZREMRANGEBYRANK: Operation = Operation {
     run: Run::Write(|args| remove(args, Form::Any)),
 };
 
-/// Removes a range of scores.
-pub const ZREMRANGEBYSCORE: Operation = Operation {
+pub(crate) const ZREMRANGEBYSCORE: Operation = Operation {
     name: "ZREMRANGEBYSCORE",
-    words: "key min max",
     summary: "Removes the members in a score range and returns the number removed.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Scores { reversed: false })),
+    ..ZCOUNT
 };
 
-/// Removes a range of names.
-pub const ZREMRANGEBYLEX: Operation = Operation {
+pub(crate) const ZREMRANGEBYLEX: Operation = Operation {
     name: "ZREMRANGEBYLEX",
-    words: "key min max",
     summary: "Removes the members in a lexicographical range and returns the number removed.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
     run: Run::Write(|args| remove(args, Form::Names { reversed: false })),
+    ..ZCOUNT
 };
 
 /// How a command names a range.

@@ -14,8 +14,7 @@ mod sketch;
 /// Most sketches in a union: the shard does nothing else meanwhile.
 const UNION_KEYS_MAX: usize = 4_096;
 
-/// Adds elements.
-pub const PFADD: Operation = Operation {
+pub(crate) const PFADD: Operation = Operation {
     name: "PFADD",
     words: "key [element ...]",
     summary: "Adds elements to a HyperLogLog and returns whether it changed.",
@@ -40,7 +39,7 @@ pub const PFADD: Operation = Operation {
 };
 
 /// Estimates a cardinality. Unlike Redis it does not cache the result in the value, so it is a plain read.
-pub const PFCOUNT: Operation = Operation {
+pub(crate) const PFCOUNT: Operation = Operation {
     name: "PFCOUNT",
     words: "key [key ...]",
     summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
@@ -52,8 +51,7 @@ pub const PFCOUNT: Operation = Operation {
     }),
 };
 
-/// Stores a union.
-pub const PFMERGE: Operation = Operation {
+pub(crate) const PFMERGE: Operation = Operation {
     name: "PFMERGE",
     words: "destkey [sourcekey ...]",
     summary: "Merges HyperLogLogs into the first one.",
