@@ -172,7 +172,7 @@ fn main() -> ExitCode {
         tracing::warn!("{UNOPTIMISED}");
     }
     let ended = match args.command {
-        Command::Client(client::Command::Export(export)) if !export.data().is_empty() => {
+        Command::Client(client::Command::Export(export)) if !export.data.is_empty() => {
             return client::end(stopped::export(&export), &args.client);
         }
         Command::Client(command) => return command.run(&args.client),

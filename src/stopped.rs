@@ -5,7 +5,7 @@
 use std::fs::{self, DirBuilder};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest};
 use steadfast_cli::api::key::to_key64;
@@ -28,7 +28,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub(crate) fn export(export: &Export) -> Result<Output, CommandError> {
     let scratch = Scratch::make()?;
     let open = |path: &PathBuf| StoppedNode::open(path, &scratch.0).map_err(refused);
-    let nodes = export.data().iter().map(open).collect::<Result<Vec<_>, _>>()?;
+    let nodes = export.data.iter().map(open).collect::<Result<Vec<_>, _>>()?;
     if let [first, rest @ ..] = &nodes[..]
         && let Some(other) = rest.iter().find(|it| it.member().cluster != first.member().cluster)
     {
@@ -38,7 +38,7 @@ pub(crate) fn export(export: &Export) -> Result<Output, CommandError> {
             advice: "export each cluster separately".to_owned(),
         });
     }
-    let mut done = Stopped { file: export.file().map(Path::to_owned), ..Stopped::default() };
+    let mut done = Stopped { file: export.file.clone(), ..Stopped::default() };
     export.write(|out| {
         lines(export, &nodes, &mut done, &mut BufWriter::with_capacity(BUFFER_BYTES, out))
     })?;
@@ -59,24 +59,25 @@ fn lines(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         at_ms: now_ms,
         staleness_ms: None,
-        prefix64: Some(to_key64(export.prefix())).filter(|prefix| !prefix.is_empty()),
+        prefix64: Some(to_key64(export.prefix.as_encoded_bytes()))
+            .filter(|prefix| !prefix.is_empty()),
     };
     write(out, &Line { export: Some(manifest), ..Line::default() })?;
     let mut found = furthest(nodes).map_err(io::Error::other)?;
     let mut map = Vec::new();
     if let Some((group, node)) = found.remove(&ShardId::META)
-        && let Some(meta) = node.read(group, export.uncommitted()).map_err(io::Error::other)?
+        && let Some(meta) = node.read(group, export.uncommitted).map_err(io::Error::other)?
     {
         let meta = meta.content.state.meta();
         let shards = meta.shards().keys().filter(|shard| **shard != ShardId::META);
         map.extend(shards.map(|shard| (*shard, meta.replicas(*shard))));
     }
     for (shard, (group, node)) in found {
-        let read = node.read(group, export.uncommitted()).map_err(io::Error::other)?;
+        let read = node.read(group, export.uncommitted).map_err(io::Error::other)?;
         let Some(read) = read else { continue };
         map.retain(|(other, _)| *other != shard);
         let state = &read.content.state;
-        let keys = keys(state, export.prefix(), out)?;
+        let keys = keys(state, export.prefix.as_encoded_bytes(), out)?;
         let as_of_ms = state.now().0;
         done.keys += keys;
         done.shards.push(Shard {
@@ -87,7 +88,7 @@ fn lines(
             as_of_ms,
             age_ms: now_ms.saturating_sub(as_of_ms),
             uncommitted: read.uncommitted,
-            with_uncommitted: export.uncommitted(),
+            with_uncommitted: export.uncommitted,
             damaged: read.damaged,
         });
     }

@@ -1,5 +1,7 @@
 //! Durations as people write them: `500ms`, `60s`, `5m`, `2h`, `1d`.
 
+use std::time::Duration;
+
 /// Why a text is no duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -35,6 +37,10 @@ pub fn format_ms(ms: u64) -> String {
         Some((unit_ms, unit)) => format!("{}{unit}", ms / unit_ms),
         None => format!("{ms}ms"),
     }
+}
+
+pub(crate) fn whole_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

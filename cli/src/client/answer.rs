@@ -60,7 +60,6 @@ impl Answer {
         }
     }
 
-    /// Reads the body as JSON.
     pub(super) fn json<T: DeserializeOwned>(&self, mutates: bool) -> Result<T, ClientError> {
         serde_json::from_slice(&self.body).map_err(|error| ClientError::Strange {
             endpoint: self.endpoint.clone(),

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
 
-use super::answer::read_body;
+use super::answer::{number, read_body};
 use super::error::root_cause;
 use super::kv::Consistency;
-use super::push_parameter;
-use super::{ANSWER_GRACE, Answer, Call, Client, ClientError};
+use super::{ANSWER_GRACE, Answer, Call, Client, ClientError, push_parameter};
 use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;
@@ -112,7 +111,7 @@ impl Client {
 impl Export {
     /// Returns how old what it began with is at most, in milliseconds, where it is stale.
     pub fn staleness_ms(&self) -> Option<u64> {
-        self.response.headers().get(header::STALENESS_MS)?.to_str().ok()?.parse().ok()
+        number(self.response.headers(), header::STALENESS_MS)
     }
 
     /// Returns the next chunk, or `None` at the end. Without the end mark the export is truncated.
@@ -130,15 +129,8 @@ impl Export {
 impl ClientError {
     /// Returns up to which line an import is certainly done, if a node said so.
     pub fn import_lines(&self) -> Option<u64> {
-        match self {
-            Self::Problem { headers, .. } => {
-                headers.get(header::IMPORT_LINES)?.to_str().ok()?.parse().ok()
-            }
-            Self::BadEndpoint { .. }
-            | Self::Unreachable { .. }
-            | Self::NoAnswer { .. }
-            | Self::Strange { .. } => None,
-        }
+        let Self::Problem { headers, .. } = self else { return None };
+        number(headers, header::IMPORT_LINES)
     }
 }
 

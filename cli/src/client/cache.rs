@@ -9,7 +9,7 @@ use reqwest::Method;
 use super::answer::{number, text};
 use super::kv::{Condition, Read, as_read};
 use super::{Call, Client, ClientError, push_parameter};
-use crate::api::duration::format_ms;
+use crate::api::duration::{format_ms, whole_ms};
 use crate::api::{header, key};
 
 /// How long other callers wait for the one that computes the value.
@@ -114,7 +114,7 @@ impl Client {
             ("stale_if_error", caching.stale_if_error),
             ("wait", WAIT),
         ] {
-            let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            let ms = whole_ms(time);
             if 0 < ms {
                 push_parameter(&mut target, name, &format_ms(ms));
             }

@@ -44,7 +44,15 @@ impl Call {
         }
     }
 
-    /// Returns a request with a JSON body.
+    /// Returns a read of a node's own state, whose route has no `timeout` parameter.
+    pub(super) fn local(target: impl Into<String>) -> Self {
+        Self { takes_timeout: false, ..Self::new(Method::GET, target.into()) }
+    }
+
+    pub(super) fn within(self, default_timeout: Duration) -> Self {
+        Self { default_timeout, ..self }
+    }
+
     pub(super) fn post_json(target: String, body: &impl Serialize) -> Self {
         Self::of_json(target, serde_json::to_vec(body).expect("strings and numbers become JSON"))
     }
@@ -63,7 +71,6 @@ impl Call {
         Self { mutates: false, default_timeout: READ_TIMEOUT_DEFAULT, ..self }
     }
 
-    /// Returns the same request with one more header.
     pub(super) fn with(mut self, name: &'static str, value: &str) -> Self {
         self.headers.push((name, value.to_owned()));
         self

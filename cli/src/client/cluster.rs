@@ -15,9 +15,7 @@ use crate::api::problem::code;
 
 /// The bootstrap timeout: the longest that the server allows.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause between bootstrap attempts.
 const INIT_PAUSE: Duration = Duration::from_millis(200);
-/// Timeout for a node's local view.
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a node's background scan of its keys.
 const TOP_KEYS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,10 +26,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 impl Client {
     /// Bootstraps a cluster, or resumes an earlier attempt.
     pub async fn init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
-        let call = || Call {
-            default_timeout: INIT_TIMEOUT,
-            ..Call::post_json("/v1/cluster/init".to_owned(), request)
-        };
+        let call = || Call::post_json("/v1/cluster/init".to_owned(), request).within(INIT_TIMEOUT);
         let deadline = self.deadline(&call());
         loop {
             match self.send(call()).await {
@@ -48,9 +43,7 @@ impl Client {
 
     /// Returns the eviction policy.
     pub async fn eviction(&self) -> Result<Eviction, ClientError> {
-        let call =
-            Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/eviction".to_owned()) };
-        self.send(call).await?.json(false)
+        self.send(Call::local("/v1/eviction")).await?.json(false)
     }
 
     /// Sets the eviction policy, by its Redis name.
@@ -63,19 +56,13 @@ impl Client {
 
     /// Returns the cache statistics of the node at `endpoint`.
     pub async fn cache(&self, endpoint: &str) -> Result<CacheView, ClientError> {
-        let call = Call {
-            default_timeout: VIEW_TIMEOUT,
-            takes_timeout: false,
-            ..Call::new(Method::GET, "/v1/cache".to_owned())
-        };
-        self.send_to(&self.endpoint(endpoint)?, &call, self.deadline(&call)).await?.json(false)
+        self.read_from(endpoint, Call::local("/v1/cache").within(VIEW_TIMEOUT)).await
     }
 
     /// Returns the cache statistics of the first node that answers.
     #[cfg(feature = "commands")]
     pub(crate) async fn any_cache(&self) -> Result<CacheView, ClientError> {
-        let call = Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/cache".to_owned()) };
-        self.send(call).await?.json(false)
+        self.send(Call::local("/v1/cache")).await?.json(false)
     }
 
     /// Returns the largest or most used keys of the shards that the node at `endpoint` leads.
@@ -86,12 +73,7 @@ impl Client {
         count: usize,
     ) -> Result<TopKeys, ClientError> {
         let target = format!("/v1/cache/keys?by={}&limit={count}", rank.name());
-        let call = Call {
-            default_timeout: TOP_KEYS_TIMEOUT,
-            takes_timeout: false,
-            ..Call::new(Method::GET, target)
-        };
-        self.send_to(&self.endpoint(endpoint)?, &call, self.deadline(&call)).await?.json(false)
+        self.read_from(endpoint, Call::local(target).within(TOP_KEYS_TIMEOUT)).await
     }
 
     /// Transfers leadership of `shard` to node `to`. Any node forwards the request to the leader.
@@ -107,43 +89,24 @@ impl Client {
 
     /// Makes a replica of `shard` snapshot its state.
     pub async fn snapshot(&self, shard: u32) -> Result<SnapshotAnswer, ClientError> {
-        let call = Call {
-            default_timeout: SNAPSHOT_TIMEOUT,
-            ..Call::new(Method::POST, format!("/v1/shards/{shard}/snapshot"))
-        };
+        let call = Call::new(Method::POST, format!("/v1/shards/{shard}/snapshot"))
+            .within(SNAPSHOT_TIMEOUT);
         self.send(call).await?.json(true)
     }
 
     /// Returns the view of the node at `endpoint`, which need not be one of the client's endpoints.
     pub async fn view(&self, endpoint: &str) -> Result<ClusterView, ClientError> {
-        let endpoint = self.endpoint(endpoint)?;
-        let call = Call {
-            default_timeout: VIEW_TIMEOUT,
-            takes_timeout: false,
-            ..Call::new(Method::GET, "/v1/cluster".to_owned())
-        };
-        self.send_to(&endpoint, &call, self.deadline(&call)).await?.json(false)
+        self.read_from(endpoint, Call::local("/v1/cluster").within(VIEW_TIMEOUT)).await
     }
 
     /// Returns what a node knows of all nodes: the first that answers.
     pub async fn nodes(&self) -> Result<NodesView, ClientError> {
-        let call = Call {
-            default_timeout: VIEW_TIMEOUT,
-            takes_timeout: false,
-            ..Call::new(Method::GET, "/v1/cluster/nodes".to_owned())
-        };
-        self.send(call).await?.json(false)
+        self.send(Call::local("/v1/cluster/nodes").within(VIEW_TIMEOUT)).await?.json(false)
     }
 
     /// Returns what the node at `endpoint` knows of all shards. Nodes of older versions do not say.
     pub async fn shards(&self, endpoint: &str) -> Result<ShardsView, ClientError> {
-        let endpoint = self.endpoint(endpoint)?;
-        let call = Call {
-            default_timeout: VIEW_TIMEOUT,
-            takes_timeout: false,
-            ..Call::new(Method::GET, "/v1/cluster/shards".to_owned())
-        };
-        self.send_to(&endpoint, &call, self.deadline(&call)).await?.json(false)
+        self.read_from(endpoint, Call::local("/v1/cluster/shards").within(VIEW_TIMEOUT)).await
     }
 
     /// Returns the cluster that the endpoints belong to, in hexadecimal, if they belong to one.
@@ -157,26 +120,17 @@ impl Client {
     }
 
     async fn any_view(&self) -> Result<ClusterView, ClientError> {
-        let call =
-            Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/cluster".to_owned()) };
-        self.send(call).await?.json(false)
+        self.send(Call::local("/v1/cluster")).await?.json(false)
     }
 
     /// Returns the hash of the state of the replica that the node at `endpoint` keeps.
     pub async fn shard_hash(&self, endpoint: &str, shard: u32) -> Result<ShardHash, ClientError> {
-        let endpoint = self.endpoint(endpoint)?;
-        let call = Call {
-            default_timeout: VIEW_TIMEOUT,
-            takes_timeout: false,
-            ..Call::new(Method::GET, format!("/v1/shards/{shard}/hash"))
-        };
-        self.send_to(&endpoint, &call, self.deadline(&call)).await?.json(false)
+        let target = format!("/v1/shards/{shard}/hash");
+        self.read_from(endpoint, Call::local(target).within(VIEW_TIMEOUT)).await
     }
 
     /// Returns the version of a node.
     pub async fn version(&self) -> Result<Version, ClientError> {
-        let call =
-            Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/version".to_owned()) };
-        self.send(call).await?.json(false)
+        self.send(Call::local("/v1/version")).await?.json(false)
     }
 }

@@ -192,7 +192,6 @@ fn is_certificate_rejected(why: &str) -> bool {
     alert.is_some_and(|alert| alert.contains("Certificate") || alert == "UnknownCA")
 }
 
-/// Returns the root cause, which is the informative one.
 pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {

@@ -17,7 +17,6 @@ use std::pin::pin;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use reqwest::Method;
 use tokio::time::{Instant, timeout};
 
 use super::health::READY_PATH;
@@ -128,8 +127,7 @@ impl Client {
         endpoints: &[String],
         deadline: Instant,
     ) -> Result<String, ClientError> {
-        let question =
-            &Call { takes_timeout: false, ..Call::new(Method::GET, READY_PATH.to_owned()) };
+        let question = &Call::local(READY_PATH);
         let ask = |endpoint: String| async move {
             match self.send_to(&endpoint, question, deadline).await {
                 Err(error) if may_fail_over(&error) => Err(error),

@@ -21,19 +21,16 @@ use super::{Answer, Call, Client, ClientError};
 use crate::api::many::{ITEMS_MAX, Item, ItemOutcome, ItemProblem, ManyAnswer};
 use crate::api::problem::{Outcome, Retry, code};
 
-/// Maximum age of the routing table.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// Longest body of a request with several items: half of what servers take.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// An item of a request.
 #[derive(Clone, Debug)]
 pub(super) struct BatchItem {
     /// `None`: its key cannot be read, and a server will say so.
     pub(super) slot: Option<u16>,
     /// Whether it changes nothing.
     pub(super) reads: bool,
-    /// It, as JSON.
     pub(super) json: Vec<u8>,
 }
 
@@ -46,7 +43,6 @@ pub(super) struct BatchTemplate {
 }
 
 impl BatchTemplate {
-    /// Returns the request with these items.
     fn call<'a>(&self, pieces: impl Iterator<Item = &'a BatchItem>) -> Call {
         let (mut body, mut reads) = (format!("{{\"{}\":[", self.list).into_bytes(), true);
         for (place, piece) in pieces.enumerate() {
@@ -173,17 +169,12 @@ fn unsent(error: &ClientError) -> Item {
 /// The result of an item whose part got no response.
 fn unanswered(error: &ClientError, reads: bool) -> Item {
     let in_doubt = !reads && error.outcome() == Outcome::Unknown;
-    let (status, code, retry) = match error {
-        ClientError::Problem { problem, .. } => {
-            (problem.status, problem.code.as_str(), problem.retry)
+    let (status, code, retry) = match (error, in_doubt) {
+        (ClientError::Problem { problem, .. }, _) => {
+            (problem.status, &*problem.code, problem.retry)
         }
-        ClientError::BadEndpoint { .. }
-        | ClientError::Unreachable { .. }
-        | ClientError::NoAnswer { .. }
-        | ClientError::Strange { .. } => match in_doubt {
-            true => (504, code::OUTCOME_UNKNOWN, Retry::Never),
-            false => (503, code::NO_ANSWER, Retry::Safe),
-        },
+        (_, true) => (504, code::OUTCOME_UNKNOWN, Retry::Never),
+        (_, false) => (503, code::NO_ANSWER, Retry::Safe),
     };
     let outcome = if in_doubt { ItemOutcome::Unknown } else { ItemOutcome::NotApplied };
     failed(status, outcome, code, error.to_string(), retry)

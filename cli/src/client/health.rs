@@ -47,7 +47,6 @@ impl NodeHealth {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the hedging delay.
     pub(super) fn hedge_delay(&self) -> Duration {
         self.state().hedge_delay
     }
@@ -63,13 +62,11 @@ impl NodeHealth {
         state.nodes.insert(endpoint.to_owned(), LastSeen::Answered { at: Instant::now() });
     }
 
-    /// Records that a node is unresponsive.
     pub(super) fn silent(&self, endpoint: &str) {
         let until = Instant::now() + AVOIDED;
         self.state().nodes.insert(endpoint.to_owned(), LastSeen::Silent { until });
     }
 
-    /// Forgets a node's last response.
     pub(super) fn forget(&self, endpoint: &str) {
         self.state().nodes.remove(endpoint);
     }
@@ -79,7 +76,6 @@ impl NodeHealth {
         matches!(last_seen, Some(LastSeen::Answered { at }) if at.elapsed() < TRUSTED)
     }
 
-    /// Whether a node has answered anything since then.
     pub(super) fn has_answered_since(&self, endpoint: &str, then: Instant) -> bool {
         let last_seen = self.state().nodes.get(endpoint).copied();
         matches!(last_seen, Some(LastSeen::Answered { at }) if then < at)

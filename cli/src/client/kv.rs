@@ -8,7 +8,7 @@ use reqwest::{Method, StatusCode};
 
 use super::answer::{number, text};
 use super::{Answer, Call, Client, ClientError, push_parameter};
-use crate::api::duration::format_ms;
+use crate::api::duration::{format_ms, whole_ms};
 use crate::api::problem::code;
 use crate::api::ttl::Ttl;
 use crate::api::{header, key};
@@ -215,8 +215,7 @@ impl Stored {
 /// Returns a long-poll read, which any node accepts.
 fn waiting(key: &[u8], wait: Duration) -> Call {
     let mut target = key::target(key);
-    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-    push_parameter(&mut target, "wait", &format_ms(wait_ms));
+    push_parameter(&mut target, "wait", &format_ms(whole_ms(wait)));
     Call { waits: wait, ..Call::new(Method::GET, target) }
 }
 
@@ -242,28 +241,19 @@ pub(super) fn as_read(sent: Result<Answer, ClientError>) -> Result<Read, ClientE
 impl ClientError {
     /// Returns the key's current state, if the error is a failed condition.
     pub fn current(&self) -> Option<Current> {
-        match self {
-            Self::Problem { problem, headers, .. } if problem.code == code::PRECONDITION_FAILED => {
-                let revision = number(headers, header::REVISION);
-                Some(Current { revision, facts: Facts::of(headers) })
-            }
-            Self::Problem { .. }
-            | Self::BadEndpoint { .. }
-            | Self::Unreachable { .. }
-            | Self::NoAnswer { .. }
-            | Self::Strange { .. } => None,
-        }
+        let Self::Problem { problem, headers, .. } = self else { return None };
+        let revision = number(headers, header::REVISION);
+        (problem.code == code::PRECONDITION_FAILED)
+            .then(|| Current { revision, facts: Facts::of(headers) })
     }
 }
 
 impl Consistency {
     /// Returns a stale consistency level with this staleness bound.
     pub fn max_staleness(age: Duration) -> Self {
-        let ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        Self::Stale { max_staleness_ms: Some(ms), min_revision: None }
+        Self::Stale { max_staleness_ms: Some(whole_ms(age)), min_revision: None }
     }
 
-    /// Appends its query parameters to a target.
     pub(super) fn push_parameters(self, target: &mut String) {
         let name = match self {
             Self::Linearizable => "linearizable",
@@ -306,7 +296,6 @@ impl Answer {
 }
 
 impl Facts {
-    /// Reads them from the headers of an answer.
     pub(super) fn of(headers: &HeaderMap) -> Self {
         Self {
             shard: number(headers, header::SHARD).unwrap_or_default(),

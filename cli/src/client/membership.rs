@@ -12,7 +12,6 @@ use crate::api::membership::{Already, JoinRequest, OPERATIONS_PATH, Operation, O
 /// server's default.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Timeout for a node's local state.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of asking for a change.
@@ -100,26 +99,21 @@ impl Client {
 
     /// Returns the recent operations, oldest first.
     pub async fn operations(&self) -> Result<Vec<Operation>, ClientError> {
-        let answer = self.send(get_local(OPERATIONS_PATH.to_owned())).await?;
+        let answer = self.send(Call::local(OPERATIONS_PATH).within(VIEW_TIMEOUT)).await?;
         Ok(answer.json::<Operations>(false)?.operations)
     }
 
     /// Returns the same as the node at `endpoint` knows it, which need not be one of the client's own.
     pub async fn operations_at(&self, endpoint: &str) -> Result<Vec<Operation>, ClientError> {
-        let call = get_local(OPERATIONS_PATH.to_owned());
-        let answer = self.send_to(&self.endpoint(endpoint)?, &call, self.deadline(&call)).await?;
-        Ok(answer.json::<Operations>(false)?.operations)
+        let call = Call::local(OPERATIONS_PATH).within(VIEW_TIMEOUT);
+        Ok(self.read_from::<Operations>(endpoint, call).await?.operations)
     }
 
     /// Returns how far an operation has come.
     pub async fn operation(&self, id: u64) -> Result<Operation, ClientError> {
-        self.send(get_local(format!("{OPERATIONS_PATH}/{id}"))).await?.json(false)
+        let call = Call::local(format!("{OPERATIONS_PATH}/{id}")).within(VIEW_TIMEOUT);
+        self.send(call).await?.json(false)
     }
-}
-
-/// Fetches a node's local state.
-fn get_local(target: String) -> Call {
-    Call { default_timeout: VIEW_TIMEOUT, takes_timeout: false, ..Call::new(Method::GET, target) }
 }
 
 impl Change {
@@ -138,7 +132,7 @@ impl Change {
             Self::Pause => post("/v1/placement/pause".to_owned()),
             Self::Resume => post("/v1/placement/resume".to_owned()),
         };
-        Call { default_timeout: CHANGE_TIMEOUT, ..call }
+        call.within(CHANGE_TIMEOUT)
     }
 }
 

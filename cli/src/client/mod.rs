@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use reqwest::StatusCode;
 use reqwest::header::AUTHORIZATION;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::api::header;
@@ -139,12 +140,12 @@ impl Client {
             .expect("nothing here depends on the environment");
         let seen = Arc::default();
         let (direct, router, token, curl) = (false, None, None, None);
-        let encrypted = is_encrypted(&endpoints);
+        let (encrypted, curl_options) = (is_encrypted(&endpoints), tls.curl);
         Self {
             http,
             endpoints,
             encrypted,
-            curl_options: tls.curl,
+            curl_options,
             seen,
             timeout,
             direct,
@@ -186,9 +187,14 @@ impl Client {
         &self.endpoints
     }
 
-    /// Returns a node's address as an endpoint.
-    fn endpoint(&self, text: &str) -> Result<String, ClientError> {
-        endpoint(text, if self.encrypted { "https" } else { "http" })
+    /// Asks the node at this address, which need not be one of the endpoints, and no other.
+    async fn read_from<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        call: Call,
+    ) -> Result<T, ClientError> {
+        let endpoint = endpoint(address, if self.encrypted { "https" } else { "http" })?;
+        self.send_to(&endpoint, &call, self.deadline(&call)).await?.json(false)
     }
 
     /// Returns when a call that begins now must be over, all its attempts together.

@@ -13,7 +13,6 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use tokio::time::timeout;
 
 use super::routing_table::Router;
@@ -48,7 +47,6 @@ impl Client {
         answered
     }
 
-    /// Refreshes the table if it is missing or stale.
     pub(super) async fn refresh_table(&self, router: &Router, age_max: Option<Duration>) {
         if router.should_refresh(age_max) {
             self.read_table(router).await;
@@ -57,8 +55,7 @@ impl Client {
 
     /// Fetches the table from the first up-to-date node, or else from any.
     async fn read_table(&self, router: &Router) {
-        let call =
-            Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/routing".to_owned()) };
+        let call = Call::local("/v1/routing");
         let mut best: Option<Routing> = None;
         for endpoint in self.in_order(None) {
             let read = self.send_once(&endpoint, &call, self.deadline(&call));

@@ -15,7 +15,6 @@ use crate::api::routing::Routing;
 /// Minimum interval between routing table refreshes.
 const TABLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// A client's routing state.
 #[derive(Debug, Default)]
 pub(super) struct Router(Mutex<State>);
 

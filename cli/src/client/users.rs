@@ -12,8 +12,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'
 impl Client {
     /// Returns all users and roles.
     pub async fn users(&self) -> Result<UsersView, ClientError> {
-        let call = Call { takes_timeout: false, ..Call::new(Method::GET, "/v1/users".to_owned()) };
-        self.send(call).await?.json(false)
+        self.send(Call::local("/v1/users")).await?.json(false)
     }
 
     /// Creates or replaces a role.
@@ -56,18 +55,10 @@ impl Client {
             .await?
             .json(true)
     }
-}
 
-pub(super) fn path(parts: &[&str]) -> String {
-    let parts = parts.iter().map(|part| utf8_percent_encode(part, ESCAPED).to_string());
-    format!("/v1/{}", parts.collect::<Vec<_>>().join("/"))
-}
-
-impl Client {
     /// Returns all namespaces.
     pub async fn namespaces(&self) -> Result<NamespacesView, ClientError> {
-        let call = Call { takes_timeout: false, ..Call::new(Method::GET, path(&["namespaces"])) };
-        self.send(call).await?.json(false)
+        self.send(Call::local(path(&["namespaces"]))).await?.json(false)
     }
 
     /// Creates a namespace, or replaces all its settings.
@@ -84,4 +75,9 @@ impl Client {
     pub async fn delete_namespace(&self, name: &str) -> Result<NamespacesView, ClientError> {
         self.send(Call::new(Method::DELETE, path(&["namespaces", name]))).await?.json(true)
     }
+}
+
+fn path(parts: &[&str]) -> String {
+    let parts = parts.iter().map(|part| utf8_percent_encode(part, ESCAPED).to_string());
+    format!("/v1/{}", parts.collect::<Vec<_>>().join("/"))
 }

@@ -50,15 +50,8 @@ const TYPED: &[(&str, &str)] = &[
 
 /// Returns what to type after this error.
 pub(super) fn of(error: &ClientError) -> String {
-    let typed = match error {
-        ClientError::Problem { problem, .. } => {
-            TYPED.iter().find(|(code, _)| *code == problem.code)
-        }
-        ClientError::BadEndpoint { .. }
-        | ClientError::Unreachable { .. }
-        | ClientError::NoAnswer { .. }
-        | ClientError::Strange { .. } => None,
-    };
+    let ClientError::Problem { problem, .. } = error else { return error.advice() };
+    let typed = TYPED.iter().find(|(code, _)| *code == problem.code);
     typed.map_or_else(|| error.advice(), |(_, advice)| (*advice).to_owned())
 }
 

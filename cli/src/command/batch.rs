@@ -118,7 +118,6 @@ impl Txn {
     }
 }
 
-/// Longest text of a transaction.
 const TXN_BYTES_MAX: usize = 8 << 20;
 
 fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CommandError> {

@@ -146,7 +146,6 @@ fn is_equivalent(agreed: &Plan, plan: &Plan) -> bool {
     (moves(agreed), &agreed.warnings) == (moves(plan), &plan.warnings)
 }
 
-/// Shows a plan and asks for confirmation.
 fn confirm(change: &Change, plan: &Plan) -> Result<(), CommandError> {
     let (change, plan) = (change.clone(), plan.clone());
     let question = question(&change);
@@ -199,7 +198,6 @@ async fn watch(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
     }
 }
 
-/// Shows an operation's progress, if on a terminal.
 fn show(bar: &ProgressBar, operation: &Operation) {
     // A drain waits for leadership transfers, not for other operations' replica moves.
     let moves = operation.kind != Kind::Drain;

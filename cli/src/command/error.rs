@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::advice;
-use crate::api::duration::format_ms;
+use crate::api::duration::{format_ms, whole_ms};
 use crate::client::ClientError;
 use crate::client::tls::TlsError;
 use crate::client::token::TokenError;
@@ -30,9 +30,9 @@ pub enum CommandError {
     /// A deletion by prefix failed after earlier requests had deleted keys.
     #[error("{error}")]
     PartlyDeleted { error: ClientError, deleted: u64 },
-    #[error("the key is still version {etag} after {}", format_duration(*waited))]
+    #[error("the key is still version {etag} after {}", format_ms(whole_ms(*waited)))]
     Unchanged { etag: String, waited: Duration },
-    #[error("there is no such key after {}", format_duration(*waited))]
+    #[error("there is no such key after {}", format_ms(whole_ms(*waited)))]
     NotAppeared { waited: Duration },
     /// An export, import or watch ended early. `state` says what became of the part before.
     #[error("{what}")]
@@ -109,8 +109,4 @@ impl CommandError {
         }
         .to_owned()
     }
-}
-
-fn format_duration(duration: Duration) -> String {
-    format_ms(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use super::error::CommandError;
@@ -42,11 +42,11 @@ const BAR_OF_KEYS: &str = "  {human_pos} keys  {per_sec}  {elapsed}";
 pub struct Export {
     /// Key prefix [default: all keys]
     #[arg(default_value = "")]
-    prefix: OsString,
+    pub prefix: OsString,
 
     /// Write to this file, which must not exist [default: standard output]
     #[arg(short, long, value_name = "FILE")]
-    file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
 
     /// Resume after the last cursor in the file, if it exists
     #[arg(long, requires = "file")]
@@ -54,11 +54,11 @@ pub struct Export {
 
     /// Read the data directory of a stopped node; repeat for other nodes of the cluster
     #[arg(long, value_name = "DIR", conflicts_with = "resume")]
-    data: Vec<PathBuf>,
+    pub data: Vec<PathBuf>,
 
     /// Include entries not known to be committed, which may hold acknowledged writes
     #[arg(long, requires = "data")]
-    uncommitted: bool,
+    pub uncommitted: bool,
 
     #[command(flatten)]
     reading: Reading,
@@ -89,26 +89,6 @@ enum Begun {
 }
 
 impl Export {
-    /// Returns the data directories to read in place of a cluster.
-    pub fn data(&self) -> &[PathBuf] {
-        &self.data
-    }
-
-    /// Returns what the keys begin with.
-    pub fn prefix(&self) -> &[u8] {
-        self.prefix.as_bytes()
-    }
-
-    /// Whether entries are wanted that are not known to be committed.
-    pub fn uncommitted(&self) -> bool {
-        self.uncommitted
-    }
-
-    /// Returns where the lines go, if that is a file.
-    pub fn file(&self) -> Option<&Path> {
-        self.file.as_deref()
-    }
-
     /// Has `write` write all lines to where they go. A file that lacks some of them is removed again.
     pub fn write(
         &self,
@@ -177,7 +157,6 @@ impl Sink {
         Self { out, skip: 0, lines: 0, keys: 0, part, mark, is_begun: false }
     }
 
-    /// Writes a piece.
     fn take(&mut self, piece: &[u8]) -> io::Result<()> {
         for part in piece.split_inclusive(|byte| *byte == b'\n') {
             if self.skip <= self.lines {
@@ -271,7 +250,6 @@ fn exported(keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64>) -> Outp
     Output::Data(Data::Exported { keys, file, staleness_ms })
 }
 
-/// Rejects a file that is there already.
 fn check_absent(path: &Path) -> Result<(), CommandError> {
     match path.symlink_metadata() {
         Ok(_there) => Err(unwritable(path, &io::ErrorKind::AlreadyExists.into())),

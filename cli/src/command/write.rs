@@ -284,7 +284,6 @@ impl Incr {
     }
 }
 
-/// Parses a 64-bit integer.
 fn number(text: &str) -> Result<i64, String> {
     let no_number = |_| format!("it must be a whole number from {} to {}", i64::MIN, i64::MAX);
     text.parse().map_err(no_number)

@@ -12,7 +12,6 @@ use crate::api::namespace::{NamespaceStats, NamespacesView};
 
 const MIB: f64 = (1 << 20) as f64;
 
-/// Cache statistics of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct CacheReport {
     pub policy: String,
@@ -34,7 +33,6 @@ pub struct CacheReport {
     pub silent: Vec<String>,
 }
 
-/// The largest or most used keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TopReport {
     /// Those keys, in rank order.
@@ -44,7 +42,6 @@ pub struct TopReport {
 }
 
 impl CacheReport {
-    /// Sums up what the nodes say.
     pub(crate) fn of(views: &[CacheView], silent: Vec<String>) -> Self {
         let sum = |of: fn(&CacheView) -> u64| views.iter().map(of).sum::<u64>();
         let (hits, misses) = (sum(|it| it.hits), sum(|it| it.misses));
@@ -105,7 +102,6 @@ impl CacheReport {
 }
 
 impl TopReport {
-    /// Brings together what the nodes say.
     pub(crate) fn of(tops: Vec<TopKeys>, rank: Rank, count: usize, silent: Vec<String>) -> Self {
         let mut keys: Vec<_> = tops.into_iter().flat_map(|top| top.keys).collect();
         keys.sort_by_key(|key| match rank {

@@ -20,7 +20,6 @@ pub(super) fn headline(report: &Report, style: Style, out: &mut dyn Write) -> io
     writeln!(out, "{}", style.paint(colour, &report.headline()))
 }
 
-/// Prints the verdict, the nodes and the shards.
 pub(super) fn status(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
     headline(report, style, out)?;
     for warning in &report.warnings {
@@ -78,7 +77,6 @@ fn nodes(nodes: &[Node], style: Style) -> String {
     fitted(&header, nodes.iter().map(row).collect(), &["LEADS"], style)
 }
 
-/// Returns the shards, a line each.
 pub(super) fn shards(shards: &[Shard], style: Style) -> String {
     let row = |shard: &Shard| {
         vec![
@@ -171,7 +169,6 @@ const HEADER: [&str; 12] = [
 ];
 const NUMBERS: [&str; 5] = ["REPLICAS", "LEADS", "LAG", "DATA", "DISK FREE"];
 
-/// Returns the nodes, a line each.
 pub(super) fn node_list(view: &NodesView, style: Style) -> String {
     let rows = view.nodes.iter().map(node_row).collect();
     fitted(&HEADER, rows, &NUMBERS, style)

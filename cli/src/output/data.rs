@@ -38,6 +38,7 @@ pub enum Data {
     Listed { answer: ListAnswer, values: bool },
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "most results are a success without remarks")]
 impl Data {
     pub(super) fn exit(&self) -> Exit {
         match self {
@@ -54,13 +55,7 @@ impl Data {
             Self::Batched { results, .. } => worst(results),
             Self::Commanded(done) if done.result == Word::Nil => Exit::NotFound,
             Self::Imported(_, left) if !left.is_empty() => Exit::Unhealthy,
-            Self::Counted { .. }
-            | Self::Transacted(_)
-            | Self::Commanded(_)
-            | Self::PrefixDeleted(_)
-            | Self::Listed { .. }
-            | Self::Exported { .. }
-            | Self::Imported(..) => Exit::Done,
+            _ => Exit::Done,
         }
     }
 
@@ -81,12 +76,7 @@ impl Data {
                 Some("the reply is nil: no such key, or it was not changed".to_owned())
             }
             Self::Imported(_, left) => left.remarks(),
-            Self::Counted { .. }
-            | Self::Transacted(_)
-            | Self::Commanded(_)
-            | Self::PrefixDeleted(_)
-            | Self::Listed { .. }
-            | Self::Exported { .. } => None,
+            _ => None,
         }
     }
 
@@ -316,10 +306,9 @@ fn deleted(result: &DeleteResult) -> &'static str {
 fn line(result: &OpResult) -> String {
     match result {
         OpResult::Get(GetResult { found: false, .. }) => "get     not found".to_owned(),
-        OpResult::Get(GetResult { value, value64, .. }) => match (value, value64) {
-            (Some(text), _) => format!("get     {text}"),
-            (None, base64) => format!("get     {} (base64url)", base64.clone().unwrap_or_default()),
-        },
+        OpResult::Get(GetResult { value, value64, .. }) => {
+            format!("get     {}", text_or_base64(value.as_ref(), value64.as_ref()))
+        }
         OpResult::Put(put) if put.created => "put     created".to_owned(),
         OpResult::Put(_) => "put     replaced".to_owned(),
         OpResult::Delete(delete) => format!("delete  {}", deleted(delete)),

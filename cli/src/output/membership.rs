@@ -136,7 +136,6 @@ pub(super) fn remaining(operation: &Operation) -> Option<String> {
     (0 < changes).then(|| format!("{}{bytes}", counted(changes as usize, "change")))
 }
 
-/// Returns the confirmation prompt.
 pub(crate) fn question(change: &Change) -> String {
     match change {
         Change::Add { peer } => format!("Add the node at {peer}?"),

@@ -14,7 +14,7 @@ use self::report::{Shard, Verdict};
 use self::stopped::Stopped;
 use self::style::{Format, Style};
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
-use crate::api::duration::format_ms;
+use crate::api::duration::{format_ms, whole_ms};
 use crate::api::namespace::NamespacesView;
 use crate::client::kv::{Deleted, Read, Stored};
 use crate::exit::Exit;
@@ -253,7 +253,7 @@ impl Output {
                 let mut object = json_report(report);
                 object["goal"] = json!(goal);
                 object["met"] = json!(report.meets(*goal));
-                object["waited_ms"] = json!(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
+                object["waited_ms"] = json!(whole_ms(*waited));
                 object["missing"] = json!(report.missing(*goal));
                 object
             }
@@ -269,7 +269,7 @@ impl Output {
 
 /// Returns how long it took, to a tenth of a second once that is little beside it.
 fn millis(time: Duration) -> String {
-    let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let ms = whole_ms(time);
     format_ms(if 1_000 < ms { ms - ms % 100 } else { ms })
 }
 

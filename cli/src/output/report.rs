@@ -78,7 +78,6 @@ pub enum Verdict {
     NotFounded,
     /// The nodes that answered belong to different clusters.
     Mixed,
-    /// No endpoint answered.
     Unreachable,
 }
 
@@ -146,7 +145,6 @@ pub struct Replica {
     pub bytes: u64,
 }
 
-/// An endpoint that did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Silent {
     pub endpoint: String,
@@ -225,7 +223,6 @@ impl Report {
         self.notices = notices(&self.nodes, self.paused, operations);
     }
 
-    /// Whether a node refuses writes for lack of memory.
     pub(super) fn is_memory_full(&self) -> bool {
         self.warnings.iter().any(|warning| warning.code == Warning::MEMORY_FULL)
     }
@@ -340,7 +337,6 @@ fn warnings(views: &[ClusterView]) -> Vec<Warning> {
     merged
 }
 
-/// Puts together what is known of each node.
 fn nodes(views: &[ClusterView]) -> Vec<Node> {
     let mut nodes: BTreeMap<u32, Node> = BTreeMap::new();
     let mut by_age: Vec<_> = views.iter().collect();
@@ -417,7 +413,6 @@ fn state(
     }
 }
 
-/// Puts together what is known of each shard.
 fn shards(views: &[ClusterView], nodes: &[Node], heard: &[ShardsView]) -> Vec<Shard> {
     let mut replicas: BTreeMap<u32, Vec<(u32, ShardView)>> = BTreeMap::new();
     for view in views {

@@ -9,7 +9,6 @@ use crate::api::KEY_BYTES_MAX;
 const NAMES_MAX: usize = 1_000;
 /// How much is kept of a name that no key can have here.
 const LONG_NAME_BYTES: usize = 64;
-/// Maximum names that are printed.
 const NAMES_SHOWN: usize = 10;
 /// Maximum reasons. What is beyond counts for the last one.
 const REASONS_MAX: usize = 30;
@@ -44,7 +43,6 @@ impl SkippedKeys {
         }
     }
 
-    /// Counts keys whose names are not known.
     pub(crate) fn add_unnamed(&mut self, why: &str, keys: u64) {
         self.reason(why).keys += keys;
     }

@@ -1,5 +1,7 @@
 //! Prints the summary of an offline export: its age and completeness.
 
+#![expect(missing_docs, reason = "some fields are plain ids and counts")]
+
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,11 +16,9 @@ use crate::exit::Exit;
 /// Keys from data directories.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Stopped {
-    /// How many.
     pub keys: u64,
     /// Where to; `None`: to standard output.
     pub file: Option<PathBuf>,
-    /// The shards that they come from.
     pub shards: Vec<Shard>,
     /// Shards that the cluster has and these directories have not.
     pub missing: Vec<Missing>,
@@ -27,11 +27,9 @@ pub struct Stopped {
 /// A shard, as its most advanced replica has it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Shard {
-    /// Which one.
     pub shard: u32,
     /// The node whose replica was read.
     pub node: u32,
-    /// How many of its keys were exported.
     pub keys: u64,
     /// The last entry that they reflect.
     pub entry: u64,
@@ -50,7 +48,6 @@ pub struct Shard {
 /// A shard of which nothing was read.
 #[derive(Clone, Debug, Serialize)]
 pub struct Missing {
-    /// Which one.
     pub shard: u32,
     /// The nodes that have it, by the cluster's map.
     pub nodes: Vec<u32>,

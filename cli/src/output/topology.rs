@@ -17,7 +17,6 @@ use super::style::Style;
 use super::units::age;
 use crate::api::cluster::Role;
 
-/// The width if the terminal does not report one.
 const WIDTH_DEFAULT: usize = 80;
 /// The width of the column with the age of each node's report.
 const AGE_WIDTH: usize = 12;
@@ -37,7 +36,6 @@ enum Mark {
     Down,
     /// It votes there, and is up, but nobody said more.
     Unknown,
-    /// It has no replica.
     Absent,
 }
 

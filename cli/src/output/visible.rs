@@ -24,14 +24,12 @@ pub(crate) struct JsonLines<W> {
 }
 
 impl<W> JsonLines<W> {
-    /// Wraps `out`.
     pub(crate) fn new(out: W, is_terminal: bool) -> Self {
         Self { out, is_terminal, line: Vec::new() }
     }
 }
 
 impl JsonLines<io::Stdout> {
-    /// Wraps standard output.
     pub(crate) fn stdout() -> Self {
         Self::new(io::stdout(), io::stdout().is_terminal())
     }

@@ -36,7 +36,20 @@ Inspection works with nodes down and without a quorum: each node reports its loc
 pub enum Cluster {
     /// Bootstrap a cluster from running, uninitialised nodes
     #[command(long_about = INIT_HELP)]
-    Init(Init),
+    Init {
+        /// A node's peer address, HOST:PORT, as in its --advertise-peer; repeat for each node
+        #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
+        nodes: Vec<String>,
+        /// Number of data shards; cannot be changed later
+        #[arg(long, value_name = "COUNT", default_value_t = SHARDS_DEFAULT)]
+        shards: u32,
+        /// Replicas per shard: odd, and at most the number of nodes unless there is only one
+        #[arg(long, value_name = "COUNT", default_value_t = REPLICAS_DEFAULT)]
+        replicas: u32,
+        /// Eviction policy; see `steadfast cluster eviction`
+        #[arg(long, value_name = "POLICY", value_parser = POLICIES, hide_possible_values = true)]
+        eviction: Option<String>,
+    },
     /// Show cluster health, running operations, nodes and shards
     #[command(long_about = STATUS_HELP)]
     Status,
@@ -45,7 +58,14 @@ pub enum Cluster {
     Topology,
     /// Show administrative operations and their progress, or wait for them
     #[command(long_about = HISTORY_HELP)]
-    History(History),
+    History {
+        /// The operation to show
+        #[arg(value_name = "ID")]
+        operation: Option<u64>,
+        /// Wait for the operation, or for all, and show progress; Ctrl-C only stops waiting
+        #[arg(long)]
+        wait: bool,
+    },
     /// Show or set the eviction policy
     #[command(long_about = EVICTION_HELP)]
     Eviction {
@@ -61,10 +81,17 @@ pub enum Cluster {
 impl Cluster {
     pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
         match self {
-            Self::Init(command) => command.run(client, quiet).await,
+            Self::Init { nodes, shards, replicas, eviction: policy } => {
+                let count = nodes.len();
+                let answer = client.init(&InitRequest { nodes, shards, replicas }).await?;
+                if policy.is_some() {
+                    eviction(client, policy, quiet).await?;
+                }
+                Ok(Output::Founded { answer, count })
+            }
             Self::Status => status(client).await,
             Self::Topology => Ok(Output::Topology(survey(client).await?)),
-            Self::History(command) => command.run(client, quiet).await,
+            Self::History { operation, wait } => history(client, operation, wait, quiet).await,
             Self::Eviction { policy } => eviction(client, policy, quiet).await,
             Self::Wait(command) => Ok(command.run(client).await?),
         }
@@ -95,18 +122,13 @@ async fn eviction(
         None => client.eviction().await?,
     };
     if !quiet {
-        warn_of_limits(client).await;
+        // The command has succeeded, whether or not a node answers this.
+        let warnings = client.warnings().await.unwrap_or_default();
+        let codes = [Warning::NO_MEMORY_LIMIT, Warning::UNEVEN_MEMORY];
+        let of_limits = warnings.iter().filter(|warning| codes.contains(&&*warning.code));
+        of_limits.for_each(|warning| say(&warning.to_string()));
     }
     Ok(Output::Eviction(eviction))
-}
-
-/// Prints the warnings about memory limits that do not suit the eviction policy.
-async fn warn_of_limits(client: &Client) {
-    // The command has succeeded, whether or not a node answers this.
-    let warnings = client.warnings().await.unwrap_or_default();
-    let is_of_limits =
-        |it: &&Warning| [Warning::NO_MEMORY_LIMIT, Warning::UNEVEN_MEMORY].contains(&&*it.code);
-    warnings.iter().filter(is_of_limits).for_each(|warning| say(&warning.to_string()));
 }
 
 const HISTORY_HELP: &str = "\
@@ -122,41 +144,32 @@ Examples:
 Running operations and the last 100 finished ones are kept. Any node can respond, even without a
 quorum.";
 
-/// Shows what operators asked of the cluster.
-#[derive(Clone, Debug, clap::Args)]
-pub struct History {
-    /// The operation to show
-    #[arg(value_name = "ID")]
-    operation: Option<u64>,
-
-    /// Wait for the operation, or for all, and show progress; Ctrl-C only stops waiting
-    #[arg(long)]
+async fn history(
+    client: &Client,
+    id: Option<u64>,
     wait: bool,
-}
-
-impl History {
-    async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
-        let Some(id) = self.operation else {
-            let mut operations = client.operations().await?;
-            while let Some(at) = operations.iter().position(|it| it.state == State::Running)
-                && self.wait
-            {
-                let operation = follow(client, operations.swap_remove(at), quiet).await;
-                if operation.state == State::Running {
-                    return Ok(Output::Membership(Membership::Asked { operation, waited: true }));
-                }
-                operations = client.operations().await?;
+    quiet: bool,
+) -> Result<Output, CommandError> {
+    let Some(id) = id else {
+        let mut operations = client.operations().await?;
+        while let Some(at) = operations.iter().position(|it| it.state == State::Running)
+            && wait
+        {
+            let operation = follow(client, operations.swap_remove(at), quiet).await;
+            if operation.state == State::Running {
+                return Ok(Output::Membership(Membership::Asked { operation, waited: true }));
             }
-            return Ok(Output::Membership(Membership::History(operations)));
-        };
-        let operation = client.operation(id).await?;
-        Ok(Output::Membership(if self.wait {
-            let operation = follow(client, operation, quiet).await;
-            Membership::Asked { operation, waited: true }
-        } else {
-            Membership::History(vec![operation])
-        }))
-    }
+            operations = client.operations().await?;
+        }
+        return Ok(Output::Membership(Membership::History(operations)));
+    };
+    let operation = client.operation(id).await?;
+    Ok(Output::Membership(if wait {
+        let operation = follow(client, operation, quiet).await;
+        Membership::Asked { operation, waited: true }
+    } else {
+        Membership::History(vec![operation])
+    }))
 }
 
 const INIT_HELP: &str = "\
@@ -175,35 +188,6 @@ rejects any other.
 
 A single node suits tests and small installations. It holds the only copy of the data until
 `steadfast node add` grows the cluster to three.";
-
-/// Founds a cluster.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Init {
-    /// A node's peer address, HOST:PORT, as in its --advertise-peer; repeat for each node
-    #[arg(long = "node", value_name = "PEER_HOST:PORT", required = true, num_args = 1..)]
-    nodes: Vec<String>,
-    /// Number of data shards; cannot be changed later
-    #[arg(long, value_name = "COUNT", default_value_t = SHARDS_DEFAULT)]
-    shards: u32,
-    /// Replicas per shard: odd, and at most the number of nodes unless there is only one
-    #[arg(long, value_name = "COUNT", default_value_t = REPLICAS_DEFAULT)]
-    replicas: u32,
-    /// Eviction policy; see `steadfast cluster eviction`
-    #[arg(long, value_name = "POLICY", value_parser = POLICIES, hide_possible_values = true)]
-    eviction: Option<String>,
-}
-
-impl Init {
-    async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
-        let Self { nodes, shards, replicas, eviction: policy } = self;
-        let count = nodes.len();
-        let answer = client.init(&InitRequest { nodes, shards, replicas }).await?;
-        if policy.is_some() {
-            eviction(client, policy, quiet).await?;
-        }
-        Ok(Output::Founded { answer, count })
-    }
-}
 
 const STATUS_HELP: &str = "\
 Shows a one-line health summary; then warnings, running operations, drains and pauses; then nodes and

@@ -35,7 +35,7 @@ type Views = BTreeMap<String, Result<ClusterView, ClientError>>;
 /// but unreachable from here.
 ///
 /// A node that rejects the token is up, so that is the error if no other responded.
-pub(in crate::command) async fn survey(client: &Client) -> Result<Report, ClientError> {
+pub(crate) async fn survey(client: &Client) -> Result<Report, ClientError> {
     survey_within(client, None).await
 }
 

@@ -7,7 +7,6 @@ use crate::command::error::CommandError;
 /// Longest line: more than any key and value take.
 pub(super) const LINE_BYTES_MAX: u64 = 8 << 20;
 
-/// A parse error and its line.
 #[derive(Debug)]
 pub(super) struct ParseError {
     line: u64,
@@ -20,19 +19,16 @@ impl ParseError {
         Self { line, why: why.to_owned(), fix: fix.to_owned() }
     }
 
-    /// Says what is wrong with a key.
     pub(super) fn of_key(line: u64, why: &str) -> Self {
         Self::new(line, why, "correct the line and import the file again")
     }
 
-    /// The error for an unknown text encoding.
     pub(super) fn not_utf8(line: u64) -> Self {
         let fix = "save it as UTF-8 (\"CSV UTF-8\" in spreadsheets), or run `iconv -f WINDOWS-1252 \
                    -t UTF-8 FILE | steadfast import -` with its code page";
         Self::new(line, "it is not in UTF-8", fix)
     }
 
-    /// Says what the system said.
     pub(super) fn unreadable(line: u64, error: &io::Error) -> Self {
         Self::new(line, &error.to_string(), "check the file")
     }

@@ -61,16 +61,13 @@ Exits with 10 if keys were skipped, 6 if the import stopped and nothing after th
 imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
 that part, overwriting any later writes to those keys.";
 
-/// Maximum lines of one request.
 const PART_LINES_MAX: u64 = 8_192;
 /// Bytes past which a request gets no more lines.
 const PART_BYTES_MAX: usize = 4 << 20;
 /// How much of a file's end must hold its last line, if that is the end mark.
 const END_BYTES_MAX: u64 = 4 << 10;
-/// Progress bar template for a file.
 const BAR_OF_BYTES: &str =
     "  {prefix}[{bar:30}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta}";
-/// Progress bar template for a server.
 const BAR_OF_KEYS: &str = "  [{bar:30}] {human_pos}/{human_len} keys  {per_sec}  {eta}";
 
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -124,7 +121,6 @@ impl Import {
         self.send_all(client, &mut source, &bar, &keeper).await
     }
 
-    /// Imports what a Redis server has.
     async fn server(
         &self,
         client: &Client,
@@ -310,7 +306,6 @@ fn has_end(file: &mut File, file_bytes: u64) -> io::Result<bool> {
     }
 }
 
-/// Returns the last line that is not blank.
 fn last_line(file: File) -> io::Result<Vec<u8>> {
     let mut last = Vec::new();
     for line in BufReader::new(text::decoded(unpacked(file)?)?).split(b'\n') {

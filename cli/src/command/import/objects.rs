@@ -13,7 +13,6 @@ use crate::api::duration::parse_ms;
 /// Fewest bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// A file of objects.
 pub(super) struct Objects<R> {
     text: R,
     ended: bool,
@@ -25,7 +24,6 @@ pub(super) struct Objects<R> {
     list: List,
 }
 
-/// Whether the objects are in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum List {
     Unknown,
@@ -129,7 +127,6 @@ impl<R: BufRead> Objects<R> {
         }
     }
 
-    /// Skips what stands between objects.
     fn pass_separators(&mut self) {
         while let Some(byte) = self.buffer.get(self.at) {
             self.list = match (byte, self.list) {

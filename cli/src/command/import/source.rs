@@ -148,7 +148,6 @@ impl Source {
         place.map_or((lines, None), |(lines, place)| (lines, Some(place)))
     }
 
-    /// Returns what was left out.
     pub(super) fn left(&self) -> SkippedKeys {
         match &self.form {
             Form::Dump(dump) => dump.left.clone(),
@@ -194,16 +193,10 @@ impl Source {
                 return Ok(self.begin_key(lines, part));
             }
         };
-        let checked = next.and_then(|next| match next {
-            Some((at, line)) => match check(&line) {
-                Ok(()) => Ok(Some((at, line))),
-                Err(why) => Err(ParseError::of_key(at, &why)),
-            },
-            None => Ok(None),
-        });
-        let Some((at, line)) = checked.map_err(|misread| misread.of(&self.name))? else {
+        let Some((at, line)) = next.map_err(|error| error.of(&self.name))? else {
             return Ok(false);
         };
+        check(&line).map_err(|why| ParseError::of_key(at, &why).of(&self.name))?;
         self.read += 1;
         if self.read < at {
             self.waiting = Some((at, line));

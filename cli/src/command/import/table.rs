@@ -11,7 +11,6 @@ use super::error::{LINE_BYTES_MAX, ParseError};
 use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 
-/// What may stand between columns.
 const DELIMITERS: &[u8] = b",;\t";
 /// How many rows are looked at to tell how a table is written.
 const SAMPLE_ROWS: usize = 100;
@@ -22,7 +21,6 @@ const NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "
 /// unclosed quote.
 const END: &[u8] = b"\n\0";
 
-/// A file of rows.
 pub(super) struct Table<R> {
     rows: Rows<R>,
     dialect: Dialect,
@@ -31,7 +29,6 @@ pub(super) struct Table<R> {
 
 type Rows<R> = Reader<LineByLine<Chain<R, &'static [u8]>>>;
 
-/// How a table is written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Dialect {
     delimiter: u8,

@@ -47,7 +47,6 @@ enum Place {
 }
 
 impl Address {
-    /// Reads what was typed.
     pub(super) fn parse(typed: &str) -> Result<Self, CommandError> {
         let url = if typed.contains("://") { typed.into() } else { format!("redis://{typed}") };
         let url = Url::parse(&url).ok().filter(|url| url.fragment().is_none());
@@ -106,7 +105,6 @@ fn unreadable() -> CommandError {
     CommandError::usage(what, advice)
 }
 
-/// A connection.
 pub(super) struct Connection {
     socket: BufReader<File>,
 }
@@ -155,7 +153,6 @@ impl Connection {
         Self { socket: BufReader::with_capacity(1 << 16, socket.into()) }
     }
 
-    /// Sends commands, as [`push`] writes them.
     pub(super) fn send(&mut self, commands: &[u8]) -> io::Result<()> {
         self.socket.get_mut().write_all(commands).map_err(late)
     }

@@ -39,7 +39,6 @@ enum Fetch {
     Dump,
 }
 
-/// A live server being scanned.
 pub(crate) struct Server {
     pub(crate) name: String,
     connection: Connection,
@@ -80,7 +79,6 @@ impl Place {
 }
 
 impl Server {
-    /// Connects to the server that was typed.
     pub(crate) fn connect(typed: &str) -> Result<Self, CommandError> {
         let address = Address::parse(typed)?;
         let failed = |error| failed(&address.name, &error);
@@ -133,7 +131,6 @@ impl Server {
         self.bar = bar;
     }
 
-    /// Returns what was left out.
     pub(crate) fn left(&self) -> &SkippedKeys {
         &self.left
     }
