@@ -26,6 +26,7 @@ mod directory;
 mod help;
 mod http;
 mod items;
+mod listener;
 mod memory;
 #[cfg(test)]
 mod reference;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use futures_util::future::join_all;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use futures_util::future::{join_all, select_all};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
@@ -28,7 +27,8 @@ use tokio::time::Instant;
 use crate::access::Gate;
 use crate::access::audit::Audit;
 use crate::config::{Config, Flags};
-use crate::http::{Capacity, Server};
+use crate::http::{App, FILES_WANTED};
+use crate::listener::{CONNECTIONS_MAX, Listener};
 use crate::memory::{self, Memory};
 use crate::tls::{Tls, TlsNet};
 use crate::{directory, resp};
@@ -125,7 +125,7 @@ fn share_files(files: u64, redis_ports: u64) -> (u64, u64) {
 
 /// Returns the lowest file limit that lets every port serve its most connections.
 fn files_wanted(redis_ports: u64) -> u64 {
-    let (http, redis) = (Capacity::FILES_WANTED, redis_ports * u64::from(resp::CONNECTIONS_MAX));
+    let (http, redis) = (FILES_WANTED, redis_ports * u64::from(CONNECTIONS_MAX));
     if redis_ports == 0 { http } else { 2 * http.max(redis) }
 }
 
@@ -140,7 +140,7 @@ async fn serve(
     ignore_sighup()?;
     let gate = Arc::new(Gate::new(open_audit_log(&config)?));
     let (http, memory) = (config.http, Memory::new(config.memory_limit_bytes));
-    let listener = TcpListener::bind(http).await.with_context(|| {
+    let http_socket = TcpListener::bind(http).await.with_context(|| {
         format!("cannot listen for clients at {http}; choose another address with --http")
     })?;
     let redis = listen_for_redis(config.redis, "--redis").await?;
@@ -167,18 +167,17 @@ async fn serve(
     let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
     let (files, redis_files) = files.map(|files| share_files(files, redis_ports)).unzip();
     tls.iter().for_each(Tls::keep_fresh);
-    let capacity = Capacity::new(files, memory.clone());
-    let mut server =
-        Server::start(listener, node.clone(), Arc::clone(&gate), tls.clone(), capacity);
-    let serve_redis = |listener, cluster| {
-        let port = resp::PortSettings { cluster, files: redis_files, memory: &memory };
-        resp::Server::start(listener, &node, Arc::clone(&gate), tls.clone(), port)
-    };
-    let plain = redis.map(|(listener, _)| serve_redis(listener, None));
-    let cluster = redis_cluster.map(|(listener, address)| {
-        serve_redis(listener, Some(resp::Cluster::new(http.port(), address.port())))
-    });
-    let mut redis: Vec<_> = plain.into_iter().chain(cluster).collect();
+    let app = App::new(node.clone(), Arc::clone(&gate), tls.clone(), files, memory.clone());
+    let mut listeners =
+        vec![Listener::start(http_socket, app, tls.clone(), node.threads().clone())];
+    let cluster = redis_cluster_port.map(|port| resp::Cluster::new(http.port(), port));
+    for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
+        let Some((socket, address)) = bound else { continue };
+        let number = socket.local_addr().unwrap_or(address).port();
+        let settings = resp::PortSettings { cluster, files: redis_files, memory: &memory };
+        let port = resp::Port::new(&node, Arc::clone(&gate), number, settings);
+        listeners.push(Listener::start(socket, port, tls.clone(), node.threads().clone()));
+    }
     tracing::info!(%http, data = %data.display(), threads = thread_count, "serving");
     if node.cluster().is_none() {
         tracing::info!("{next}");
@@ -186,13 +185,12 @@ async fn serve(
     notify_systemd(&NotifyState::Ready);
     tokio::select! {
         why = node.failed() => return ended(&node, &why),
-        why = server.failed() => bail!("the HTTP listener failed: {why}"),
-        () = any_failed(&mut redis) => bail!("the Redis listener failed"),
+        why = any_failed(&mut listeners) => bail!(why),
         name = stop.next() => tracing::info!("{name}: stopping"),
     }
     notify_systemd(&NotifyState::Stopping);
     tokio::select! {
-        () = shutdown(server, redis, &node) => Ok(()),
+        () = shutdown(listeners, &node) => Ok(()),
         name = stop.next() => bail!("{name} again: stopped at once, without \
              transferring leadership"),
     }
@@ -231,12 +229,9 @@ async fn listen_for_redis(
     Ok(Some((listener, address)))
 }
 
-/// Waits until one of these listeners fails.
-async fn any_failed(servers: &mut [resp::Server]) {
-    let mut failed: FuturesUnordered<_> = servers.iter_mut().map(resp::Server::failed).collect();
-    if failed.next().await.is_none() {
-        std::future::pending().await
-    }
+/// Waits until one of these listeners fails, and says why.
+async fn any_failed(listeners: &mut [Listener]) -> String {
+    select_all(listeners.iter_mut().map(|listener| Box::pin(listener.failed()))).await.0
 }
 
 /// Says what to do with a node that belongs to no cluster.
@@ -253,11 +248,11 @@ fn what_next(config: &Config) -> String {
 
 /// Shuts down gracefully: stops accepting, transfers leadership, finishes requests. The node stops
 /// last, so it can forward those requests to the new leaders.
-async fn shutdown(server: Server, redis: Vec<resp::Server>, node: &Node) {
+async fn shutdown(listeners: Vec<Listener>, node: &Node) {
     let started = Instant::now();
     let (idle_until, drained) = (started + IDLE_TIMEOUT, started + DRAIN_TIMEOUT);
-    let redis = join_all(redis.into_iter().map(|server| server.shutdown(drained)));
-    tokio::join!(server.shutdown(idle_until, drained), redis, node.hand_over(drained));
+    let closed = join_all(listeners.into_iter().map(|it| it.shutdown(idle_until, drained)));
+    tokio::join!(closed, node.hand_over(drained));
     node.shutdown(started + STOP_TIMEOUT).await;
     tracing::info!("stopped");
 }

@@ -1,4 +1,4 @@
-//! Access control for HTTP: token and password logins, admin routes, required TLS, and protection
+//! Access control for HTTP: token and password logins, admin routes, and protection
 //! against cross-site request forgery.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,6 @@ use super::routes::{Handled, Route};
 use super::{App, body, mutates, outcome};
 use crate::access::audit::Actor;
 use crate::access::{self, DEFAULT_USER, Login, LoginError};
-use crate::tls::Tls;
 
 /// Caches the connection's last credentials, so they are checked once. A proxy may change them per request.
 #[derive(Default)]
@@ -149,15 +148,6 @@ pub(super) async fn administer(
 pub(super) fn audited(mut response: Response, detail: String) -> Response {
     response.extensions_mut().insert(AuditDetail(detail));
     response
-}
-
-/// Rejects a plaintext request if this node requires TLS, with an explanation that the client can read.
-pub(super) fn check_plain(tls: Option<&Tls>) -> Result<(), Box<Problem>> {
-    if tls.is_none_or(Tls::takes_plain) {
-        return Ok(());
-    }
-    let detail = "this node accepts only HTTPS; this request was sent unencrypted";
-    Err(ErrorCode::TlsRequired.with_detail(detail))
 }
 
 /// Set by the browser; pages cannot forge it.

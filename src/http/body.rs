@@ -30,6 +30,9 @@ const REST_BYTES_MAX: u64 = 1 << 20;
 /// Timeout for discarding it, which delays the response.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What polling a body yields.
+pub(super) type PolledFrame<E = axum::Error> = Poll<Option<Result<Frame<Bytes>, E>>>;
+
 /// A body lent to a handler.
 #[derive(Debug)]
 struct LentBody<B> {
@@ -99,10 +102,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for LentBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> PolledFrame<B::Error> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let polled = Pin::new(body).poll_frame(context);
         self.is_begun = true;

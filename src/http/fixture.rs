@@ -8,10 +8,12 @@ use axum::response::Response;
 use http_body_util::BodyExt;
 use tokio::sync::watch;
 
+use super::App;
 use super::auth::LastLogin;
 use super::connection::Caller;
-use super::{App, Capacity, Draining};
 use crate::access::tests::with_users;
+use crate::listener::Draining;
+use crate::memory::Memory;
 
 /// One connection, on which each request may be of another user, as behind a proxy.
 pub(super) struct Connection {
@@ -21,14 +23,18 @@ pub(super) struct Connection {
 
 pub(super) fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) {
     with_users(shards, async |node, gate| {
-        let (capacity, phase) =
-            (Capacity::new(None, crate::memory::Memory::new(None)), watch::Sender::default());
-        let slot = capacity.enter([127, 0, 0, 1].into(), capacity.place().await);
+        let app = App::new(node, gate, None, None, Memory::new(None));
+        let (connections, phase) = (&app.capacity.connections, watch::Sender::default());
+        let slot = connections.enter([127, 0, 0, 1].into(), connections.permit().await);
         let draining = Draining::new(phase.subscribe(), None);
-        let app = App::new(node, gate, None, draining.clone(), capacity);
-        let (client, last_login) = (Arc::clone(&slot), LastLogin::default());
-        test(&Connection { app, caller: Caller { client, draining, is_plain: true, last_login } })
-            .await;
+        let caller = Caller {
+            client: Arc::clone(&slot),
+            stopping: draining.clone(),
+            draining,
+            lacks_tls: false,
+            last_login: LastLogin::default(),
+        };
+        test(&Connection { app, caller }).await;
     });
 }
 

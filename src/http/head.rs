@@ -1,6 +1,8 @@
 //! Limits on the request line and headers. They are well below the HTTP library's own, because it
 //! rejects requests without an explanation.
 
+use std::time::Duration;
+
 use axum::http::uri::PathAndQuery;
 use axum::http::{HeaderMap, Uri};
 use steadfast_cli::api::problem::Problem;
@@ -13,6 +15,13 @@ pub(super) const TARGET_BYTES_MAX: usize = 16 << 10;
 pub(super) const HEADERS_MAX: usize = 64;
 /// Maximum bytes of names and values of headers.
 pub(super) const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Maximum connection buffer, which a head must fit in. It also bounds the unsent response bytes
+/// given to the HTTP library.
+pub(super) const BUFFER_BYTES_MAX: usize = 128 << 10;
+/// Timeout for a head, including the idle time before it. Clients and load balancers keep idle
+/// connections for one to ten minutes and must close first, because a request that races our close
+/// is lost.
+pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(620);
 
 /// Rejects a head that is too long.
 pub(super) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Box<Problem>> {

@@ -61,7 +61,7 @@ async fn list(node: &Node, capacity: &Arc<Capacity>, uri: &Uri, headers: &Header
     let cluster = node.cluster().unwrap_or_default();
     let (scan, timeout) = parse(uri, headers, cluster)?;
     let _turn = if scan.values { capacity.turn().await } else { None };
-    let size = capacity.page();
+    let size = capacity.responses.page();
     let scan = Scan { bytes_max: size.bytes(), ..scan };
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
     let page = node.list(scan, Consistency::Linearizable, &[], started + timeout).await;

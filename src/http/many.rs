@@ -30,13 +30,13 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
-use super::capacity::Share;
 use super::connection::Caller;
 use super::ops::{self, ParsedOp};
 use super::problem::{self, ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
 use super::routes::Handled;
 use super::{App, auth, body, control, kv};
+use crate::listener::ResponseShare;
 
 /// Longest body.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -65,7 +65,7 @@ struct Values {
     /// Of [`VALUES_BYTES_MAX`].
     left: AtomicUsize,
     /// Its share of the global budget.
-    share: Share,
+    share: ResponseShare,
 }
 
 /// The kinds of requests.
@@ -95,7 +95,7 @@ async fn serve(app: &App, request: Request, kind: Kind) -> Handled {
         Kind::Mget => keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect(),
         Kind::Batch => operations(&body)?,
     };
-    let values = Values::new(app.capacity.values());
+    let values = Values::new(app.capacity.responses.values());
     Ok(execute_all(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
@@ -194,7 +194,7 @@ async fn execute_all(
 }
 
 impl Values {
-    fn new(share: Share) -> Self {
+    fn new(share: ResponseShare) -> Self {
         Self { left: AtomicUsize::new(VALUES_BYTES_MAX), share }
     }
 
@@ -405,7 +405,8 @@ mod tests {
 
     #[test]
     fn value_budget_is_spent_once() {
-        let values = Values::new(Capacity::new(None, crate::memory::Memory::new(None)).values());
+        let values =
+            Values::new(Capacity::new(None, crate::memory::Memory::new(None)).responses.values());
         assert!(values.take(VALUES_BYTES_MAX - 4));
         assert!(!values.take(5));
         assert!(values.take(4));

@@ -1,8 +1,7 @@
 //! The HTTP API (D11): it only parses requests and renders responses.
 //!
 //! ```text
-//!   listener   accepts connections and shuts down; connection serves one; capacity evicts
-//!              idle and slow clients
+//!   connection one client of the listener; capacity has the budgets
 //!   mod        one request: span, metrics, panics
 //!   routes     the route table: handlers, permissions and OpenAPI descriptions
 //!   kv/        request -> operation -> node -> result -> response; also counters and transactions
@@ -39,13 +38,15 @@ use steadfast_state::permissions::Need;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use self::capacity::Capacity;
 use self::connection::Caller;
 use self::events::Reconnect;
-use self::listener::Draining;
 use self::metrics::Metrics;
+use self::problem::ErrorCode;
 use self::routes::{Handled, Route};
 use self::upload::Upload;
 use crate::access::{Gate, Login};
+use crate::memory::Memory;
 use crate::tls::Tls;
 
 mod auth;
@@ -60,7 +61,6 @@ mod fixture;
 mod head;
 mod kv;
 mod list;
-mod listener;
 mod many;
 mod metrics;
 mod openapi;
@@ -71,8 +71,7 @@ mod query;
 mod routes;
 mod upload;
 
-pub(crate) use capacity::Capacity;
-pub(crate) use listener::Server;
+pub(crate) use capacity::FILES_WANTED;
 
 /// The metric labels of key routes.
 const ABOUT_KEYS: [&str; 9] =
@@ -83,26 +82,27 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING)
 
 /// What answers requests. Cheap to clone.
 #[derive(Clone, Debug)]
-struct App {
+pub(crate) struct App {
     node: Node,
     /// Who sent the current request, if it needed a login.
     login: Option<Arc<Login>>,
     gate: Arc<Gate>,
     metrics: Arc<Metrics>,
-    draining: Draining,
     capacity: Arc<Capacity>,
     tls: Option<Tls>,
 }
 
 impl App {
-    fn new(
+    /// `files` limits the descriptors of the port and of the node itself.
+    pub(crate) fn new(
         node: Node,
         gate: Arc<Gate>,
         tls: Option<Tls>,
-        draining: Draining,
-        capacity: Arc<Capacity>,
+        files: Option<u64>,
+        memory: Memory,
     ) -> Self {
-        Self { node, login: None, gate, metrics: Arc::new(Metrics::new()), draining, capacity, tls }
+        let (metrics, capacity) = (Arc::new(Metrics::new()), Capacity::new(files, memory));
+        Self { node, login: None, gate, metrics, capacity, tls }
     }
 
     /// Answers one request, whatever happens.
@@ -122,7 +122,11 @@ impl App {
         );
         let handled = async {
             if caller.client.is_spare && !FOR_OPERATORS.contains(&label) {
-                return Err(capacity::taken());
+                let hint =
+                    "wait and retry, or use fewer connections; probes and /v1/cluster still work";
+                return Err(
+                    ErrorCode::Overloaded.with_hint("this node is at its connection limit", hint)
+                );
             }
             self.handle(route, request, caller).await
         };
@@ -155,8 +159,9 @@ impl App {
         caller: &Caller,
     ) -> Handled {
         head::check(request.uri(), request.headers())?;
-        if caller.is_plain {
-            auth::check_plain(self.tls.as_ref())?;
+        if caller.lacks_tls {
+            let detail = "this node accepts only HTTPS; this request was sent unencrypted";
+            return Err(ErrorCode::TlsRequired.with_detail(detail));
         }
         let login = match route {
             Some(route) if route.is_open() => None,

@@ -19,7 +19,8 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::capacity::Capacity;
+use super::body::PolledFrame;
+use super::capacity::{Capacity, VALUES_MAX};
 use super::problem::ErrorCode;
 use super::routes::{self, Route};
 use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
@@ -28,12 +29,6 @@ use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
 const SMALL_BYTES: u64 = 16 << 10;
 /// JSON values of a body that are not counted.
 const SMALL_VALUES: u32 = 256;
-/// Most JSON values of a body: more than the longest command has, with each word in an object.
-pub(super) const VALUES_MAX: u32 = 40_000;
-/// Estimated memory of a parsed JSON value, besides its text.
-pub(super) const VALUE_BYTES: usize = 128;
-
-const _: () = assert!(2 * (limits::CALL_WORDS_MAX + 2) < VALUES_MAX as usize);
 
 /// The memory reserved for a body, released on drop.
 #[derive(Clone, Debug)]
@@ -157,10 +152,7 @@ impl HttpBody for Metered {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> PolledFrame {
         let this = &mut *self;
         loop {
             if let Some(reserving) = &mut this.reserving {

@@ -15,65 +15,33 @@
 //!
 //! # No deadlock
 //!
-//! A reservation grows step by step, so all holders of a pool may be waiting for more of it. Each therefore also waits
-//! for one of a few overflow permits, whose holders finish without waiting again. A client that holds reply memory never
-//! waits for command memory.
+//! Each budget has overflow permits, and a client that holds reply memory never waits for command memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::clients::{Client, Clients, Disconnected};
 use super::parser::COMMAND_BYTES_MAX;
-use crate::memory::{Memory, PERMIT_BYTES, Pool};
+use crate::listener::{MemoryBudget, Patience, Reservation, SMALL_BYTES};
+use crate::memory::Memory;
 
-/// Bytes of each kind that a connection holds without a reservation.
-pub(super) const SMALL_BYTES: usize = 16 << 10;
 /// Bytes reserved beyond what a command is known to need: the lengths of its later arguments are still to come.
 const COMMAND_HEADROOM_BYTES: usize = 256 << 10;
-/// Most overflow permits of a budget.
-const OVERFLOWS_MAX: usize = 8;
 /// Most bytes of one client's unsent replies.
 pub(super) const CLIENT_REPLIES_BYTES_MAX: usize = 64 << 20;
-
-/// How long a client that holds memory may keep the node waiting, before it has transferred anything.
-const PATIENCE_MIN: Duration = Duration::from_secs(2);
-/// Each byte transferred adds patience, so a client at this rate never runs out of it.
-const RATE_MIN_BYTES_PER_S: f64 = 65_536.0;
-/// The cap on patience. A full socket becomes writable only once a third of its buffer, over a MiB, has been read.
-const PATIENCE_MAX: Duration = Duration::from_secs(8);
-/// How often a stalled transfer is checked. It is also the most that one wait counts, because the node itself may have
-/// been paused.
-pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A port's memory budgets.
 #[derive(Debug)]
 pub(super) struct Capacity {
-    commands: Arc<Budget>,
-    replies: Arc<Budget>,
-    parked: Arc<Budget>,
-    in_flight: Option<Pool>,
+    commands: Arc<MemoryBudget>,
+    replies: Arc<MemoryBudget>,
+    parked: Arc<MemoryBudget>,
+    in_flight: Option<Arc<MemoryBudget>>,
     /// Bytes of replies that found no room and cannot be dropped, because their commands have been applied.
     overdraft_bytes: AtomicUsize,
-}
-
-#[derive(Debug)]
-struct Budget {
-    pool: Pool,
-    overflows: Arc<Semaphore>,
-    /// How many clients wait.
-    waiting: AtomicUsize,
-}
-
-/// A part of a budget. Dropping it releases that.
-#[derive(Debug)]
-pub(super) struct Reservation {
-    budget: Arc<Budget>,
-    permit: Option<OwnedSemaphorePermit>,
-    overflow: Option<OwnedSemaphorePermit>,
 }
 
 /// A connection's reservations. Dropping it releases them and unregisters the client.
@@ -91,116 +59,31 @@ pub(super) struct Held {
     blocked: Reservation,
     replies: Reservation,
     overdraft_bytes: usize,
-    /// How much longer the client may keep the node waiting.
-    patience: Duration,
+    patience: Patience,
 }
 
 impl Capacity {
     pub(super) fn new(memory: &Memory) -> Self {
-        let budget = |pool: &Pool, overflows: usize| {
-            let overflows = Arc::new(Semaphore::new(overflows.min(OVERFLOWS_MAX)));
-            Arc::new(Budget { pool: pool.clone(), overflows, waiting: AtomicUsize::new(0) })
-        };
+        let budget = MemoryBudget::new;
         let Memory { redis, redis_replies, redis_parked, redis_in_flight, .. } = memory;
         Self {
             commands: budget(redis, redis.bytes / COMMAND_BYTES_MAX),
             replies: budget(redis_replies, redis_replies.bytes / (4 * limits::ANSWER_BYTES_MAX)),
             parked: budget(redis_parked, 0),
-            in_flight: redis_in_flight.clone(),
+            in_flight: redis_in_flight.as_ref().map(|pool| budget(pool, 0)),
             overdraft_bytes: AtomicUsize::new(0),
         }
     }
 
     /// Returns an empty reservation for what a client may keep for ever.
     pub(super) fn parking(&self) -> Reservation {
-        Reservation::of(&self.parked)
+        Reservation::empty(&self.parked)
     }
 
     /// Returns the bytes reserved in all pools.
     #[cfg(test)]
     pub(super) fn held(&self) -> usize {
         [&self.commands, &self.replies, &self.parked].map(|it| it.pool.held_bytes()).iter().sum()
-    }
-}
-
-impl Reservation {
-    fn of(budget: &Arc<Budget>) -> Self {
-        Self { budget: Arc::clone(budget), permit: None, overflow: None }
-    }
-
-    fn permits(&self) -> usize {
-        self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
-    }
-
-    /// Returns the bytes that it covers, not counting an overflow permit.
-    pub(super) fn bytes(&self) -> usize {
-        SMALL_BYTES.max(self.permits() * PERMIT_BYTES)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.permits() == 0 && self.overflow.is_none()
-    }
-
-    /// Whether it holds memory that another client waits for.
-    fn is_awaited(&self) -> bool {
-        !self.is_empty() && 0 < self.budget.waiting.load(Relaxed)
-    }
-
-    /// Grows or shrinks it to `bytes`, if the pool has room. If not, it stays as it is.
-    pub(super) fn try_resize(&mut self, bytes: usize) -> bool {
-        let (wanted, held) = (permits_for(bytes), self.permits());
-        if wanted < held {
-            drop(self.permit.as_mut().and_then(|permit| permit.split(held - wanted)));
-        } else if held < wanted {
-            let pool = Arc::clone(&self.budget.pool.permits);
-            let Ok(more) = pool.try_acquire_many_owned(narrow(wanted - held)) else { return false };
-            self.add(more);
-        }
-        self.overflow = None;
-        true
-    }
-
-    /// Waits until it covers `bytes`, or has an overflow permit.
-    async fn resize(&mut self, bytes: usize, client: &Client) -> Result<(), Disconnected> {
-        if self.try_resize(bytes) || self.overflow.is_some() {
-            return Ok(());
-        }
-        let budget = Arc::clone(&self.budget);
-        let lacking = narrow(permits_for(bytes) - self.permits());
-        let from_pool = Arc::clone(&budget.pool.permits).acquire_many_owned(lacking);
-        let _waiting = Waiting::begin(&budget.waiting);
-        tokio::select! {
-            biased;
-            more = from_pool, if bytes <= budget.pool.bytes => self.add(more.expect("it is never closed")),
-            overflow = Arc::clone(&budget.overflows).acquire_owned() => {
-                self.overflow = Some(overflow.expect("it is never closed"));
-            }
-            () = client.cut_off() => return Err(Disconnected),
-        }
-        Ok(())
-    }
-
-    fn add(&mut self, more: OwnedSemaphorePermit) {
-        match &mut self.permit {
-            Some(permit) => permit.merge(more),
-            None => self.permit = Some(more),
-        }
-    }
-}
-
-/// Counts a waiting client for as long as it lives.
-struct Waiting<'a>(&'a AtomicUsize);
-
-impl<'a> Waiting<'a> {
-    fn begin(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Relaxed);
-        Self(count)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
     }
 }
 
@@ -215,19 +98,19 @@ impl Held {
             capacity: Arc::clone(capacity),
             clients: Arc::clone(clients),
             client: Arc::clone(client),
-            commands: Reservation::of(&capacity.commands),
+            commands: Reservation::empty(&capacity.commands),
             command_bytes: 0,
             unparked_bytes: 0,
             blocked: capacity.parking(),
-            replies: Reservation::of(&capacity.replies),
+            replies: Reservation::empty(&capacity.replies),
             overdraft_bytes: 0,
-            patience: PATIENCE_MIN,
+            patience: Patience::INITIAL,
         }
     }
 
     /// Returns how many more bytes of commands are covered.
     pub(super) fn command_room_bytes(&self) -> usize {
-        if self.commands.overflow.is_some() {
+        if self.commands.has_overflow() {
             return usize::MAX;
         }
         self.commands.bytes().saturating_sub(self.unparked_bytes + self.command_bytes)
@@ -240,7 +123,7 @@ impl Held {
 
     /// Whether all its commands are covered, and `bytes` more.
     pub(super) fn has_room_for(&self, bytes: usize) -> bool {
-        self.commands.overflow.is_some()
+        self.commands.has_overflow()
             || self.unparked_bytes + self.command_bytes + bytes <= self.commands.bytes()
     }
 
@@ -254,7 +137,7 @@ impl Held {
     /// Waits until there is room for `bytes` more of commands.
     pub(super) async fn receive(&mut self, bytes: usize) -> Result<(), Disconnected> {
         let total = self.unparked_bytes + self.command_bytes + bytes + COMMAND_HEADROOM_BYTES;
-        self.commands.resize(total, &self.client).await
+        resize(&mut self.commands, total, &self.client).await
     }
 
     /// Moves the commands to the parked budget, with `bytes` more, before one of them blocks. Returns whether they fit.
@@ -275,7 +158,7 @@ impl Held {
     pub(super) fn keep(&mut self, bytes: usize) -> bool {
         let fits = bytes <= CLIENT_REPLIES_BYTES_MAX
             && (self.replies.try_resize(bytes)
-                || self.replies.overflow.is_some()
+                || self.replies.has_overflow()
                     && bytes <= self.replies.bytes() + limits::ANSWER_BYTES_MAX);
         self.set_overdraft(if fits { 0 } else { bytes.saturating_sub(self.replies.bytes()) });
         fits
@@ -283,24 +166,25 @@ impl Held {
 
     /// Waits until there is room for `bytes` in total for replies.
     pub(super) async fn wait_to_keep(&mut self, bytes: usize) -> Result<(), Disconnected> {
-        self.replies.resize(bytes.min(CLIENT_REPLIES_BYTES_MAX), &self.client).await
+        resize(&mut self.replies, bytes.min(CLIENT_REPLIES_BYTES_MAX), &self.client).await
     }
 
-    /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The permit must be dropped once these are
+    /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The reservation must be dropped once these are
     /// counted, and before anything waits for the client.
     pub(super) async fn begin_write(
         &self,
         reply_bytes_max: impl FnOnce() -> usize,
-    ) -> Option<OwnedSemaphorePermit> {
-        let pool = self.capacity.in_flight.as_ref()?;
-        let permits = Some(permits_for(reply_bytes_max())).filter(|permits| 0 < *permits)?;
-        let permit = Arc::clone(&pool.permits).acquire_many_owned(narrow(permits)).await;
-        Some(permit.expect("it is never closed"))
+    ) -> Option<Reservation> {
+        let budget = self.capacity.in_flight.as_ref()?;
+        let bytes = Some(reply_bytes_max()).filter(|bytes| SMALL_BYTES < *bytes)?;
+        let mut in_flight = Reservation::empty(budget);
+        in_flight.resize(bytes).await;
+        Some(in_flight)
     }
 
     /// Whether a write that may have a large reply must reserve room for it first.
     pub(super) fn is_overdrawn(&self) -> bool {
-        self.replies.budget.pool.bytes / 2 < self.capacity.overdraft_bytes.load(Relaxed)
+        self.capacity.replies.pool.bytes / 2 < self.capacity.overdraft_bytes.load(Relaxed)
     }
 
     fn set_overdraft(&mut self, bytes: usize) {
@@ -325,17 +209,15 @@ impl Held {
     /// Records that the node waited so long for the client to send or read so many bytes.
     pub(super) fn transferred(&mut self, bytes: usize, waited: Duration) {
         if self.is_empty() {
-            self.patience = PATIENCE_MIN;
-            return;
+            self.patience = Patience::INITIAL;
+        } else {
+            self.patience.record_transfer(bytes, waited);
         }
-        let earned = Duration::from_secs_f64(bytes as f64 / RATE_MIN_BYTES_PER_S);
-        let left = (self.patience + earned).saturating_sub(waited.min(STALL_CHECK_INTERVAL));
-        self.patience = left.min(PATIENCE_MAX);
     }
 
     /// Whether the client is too slow with memory that others wait for.
     pub(super) fn is_stalling(&self) -> bool {
-        self.patience.is_zero() && self.is_awaited()
+        self.patience.is_exhausted() && self.is_awaited()
     }
 }
 
@@ -346,12 +228,13 @@ impl Drop for Held {
     }
 }
 
-fn permits_for(bytes: usize) -> usize {
-    if bytes <= SMALL_BYTES { 0 } else { bytes.div_ceil(PERMIT_BYTES) }
-}
-
-fn narrow(permits: usize) -> u32 {
-    u32::try_from(permits).expect("what is asked for is bounded")
+/// Waits until a reservation covers `bytes`, unless its client is disconnected first.
+async fn resize(held: &mut Reservation, bytes: usize, client: &Client) -> Result<(), Disconnected> {
+    tokio::select! {
+        biased;
+        () = held.resize(bytes) => Ok(()),
+        () = client.cut_off() => Err(Disconnected),
+    }
 }
 
 #[cfg(test)]
@@ -361,6 +244,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::listener::STALL_CHECK_INTERVAL;
 
     const MIB: usize = 1 << 20;
 

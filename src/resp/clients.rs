@@ -32,7 +32,6 @@ pub(super) struct Clients {
     began: Instant,
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
     last: AtomicU64,
-    refused: AtomicU64,
 }
 
 /// A client.
@@ -79,12 +78,7 @@ pub(super) enum Wait {
 
 impl Default for Clients {
     fn default() -> Self {
-        Self {
-            began: Instant::now(),
-            connected: Mutex::default(),
-            last: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
-        }
+        Self { began: Instant::now(), connected: Mutex::default(), last: AtomicU64::new(0) }
     }
 }
 
@@ -120,16 +114,6 @@ impl Clients {
     /// Returns how many there have been.
     pub(super) fn total(&self) -> u64 {
         self.last.load(Relaxed)
-    }
-
-    /// Counts a rejected connection.
-    pub(super) fn refuse(&self) {
-        self.refused.fetch_add(1, Relaxed);
-    }
-
-    /// Returns how many were rejected.
-    pub(super) fn refused(&self) -> u64 {
-        self.refused.load(Relaxed)
     }
 
     /// Closes each connection once its pending replies are sent.

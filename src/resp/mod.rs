@@ -22,24 +22,18 @@
 //!     command      how one is declared, checked and run
 //! ```
 
-use std::io::Write;
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use steadfast_raft::service::Node;
-use steadfast_raft::sys::runtime::{Task, spawn};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::io::AsyncWriteExt;
 
-use crate::access::Gate;
-use crate::memory::Memory;
-use crate::tls::{self, Stream, Tls};
-use clients::Client;
-pub(crate) use cluster::Cluster;
-pub(crate) use commands::command_rule;
-use port::Port;
+pub(crate) use self::cluster::Cluster;
+pub(crate) use self::commands::command_rule;
+pub(crate) use self::port::{Port, PortSettings};
+use crate::listener::{
+    AcceptedSocket, ConnectionSlot, ConnectionTable, Protocol, read_through_scratch,
+};
+use crate::tls::Stream;
 
 mod batch;
 mod capacity;
@@ -61,144 +55,47 @@ mod subscriptions;
 mod transaction;
 mod wire;
 
-/// Most connections, if the file descriptor limit allows. Further ones get an error.
-pub(crate) const CONNECTIONS_MAX: u32 = 10_000;
-/// That error.
-const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 /// The error for plaintext clients when TLS is required.
 const NOT_WITHOUT_TLS: &[u8] = b"-ERR this node speaks TLS alone: connect with it, as `redis-cli --tls --cacert FILE` does\r\n";
-/// Pause before accepting again when out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The running server.
-#[derive(Debug)]
-pub(crate) struct Server {
-    accepting: Task<()>,
-    port: Arc<Port>,
-    connections: Arc<Semaphore>,
-    stopping: watch::Sender<bool>,
-}
+impl Protocol for Port {
+    const NAME: &str = "Redis";
 
-/// A port's settings.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PortSettings<'a> {
-    /// How to find the other nodes, if it serves cluster clients.
-    pub(crate) cluster: Option<Cluster>,
-    /// Its file descriptor limit, if any.
-    pub(crate) files: Option<u64>,
-    pub(crate) memory: &'a Memory,
-}
-
-impl Server {
-    /// Starts to serve `node` at `listener`.
-    pub(crate) fn start(
-        listener: TcpListener,
-        node: &Node,
-        gate: Arc<Gate>,
-        tls: Option<Tls>,
-        settings: PortSettings<'_>,
-    ) -> Self {
-        let number = listener.local_addr().map_or(0, |address| address.port());
-        let port = Arc::new(Port::new(node, gate, number, settings));
-        let connections = Arc::new(Semaphore::new(port.clients_max as usize));
-        let stopping = watch::Sender::new(false);
-        let next = Next { listener, tls, port: Arc::clone(&port) };
-        let accepting = accept(next, Arc::clone(&connections), stopping.subscribe());
-        Self { accepting: spawn(accepting), port, connections, stopping }
+    fn connections(&self) -> &Arc<ConnectionTable> {
+        &self.connections
     }
 
-    /// Waits until the accept loop dies. The caller must then stop.
-    pub(crate) async fn failed(&mut self) {
-        // Only a panic ends it before shutdown.
-        drop((&mut self.accepting).await);
-    }
-
-    /// Stops accepting, replies to received commands, and closes all connections by the deadline.
-    pub(crate) async fn shutdown(self, deadline: Instant) {
-        self.stopping.send_replace(true);
-        // It ends on the shutdown signal; any panic was already printed.
-        drop(self.accepting.await);
-        self.port.clients.dismiss();
-        let all = self.connections.acquire_many(self.port.clients_max);
-        if timeout_at(deadline, all).await.is_err() {
-            tracing::warn!("some Redis commands were still in progress at the end");
-        }
-    }
-}
-
-/// The accept loop's state.
-struct Next {
-    listener: TcpListener,
-    tls: Option<Tls>,
-    port: Arc<Port>,
-}
-
-async fn accept(next: Next, connections: Arc<Semaphore>, mut stopping: watch::Receiver<bool>) {
-    let Next { listener, tls, port } = next;
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _stopping = stopping.wait_for(|stopping| *stopping) => return,
-        };
-        match accepted {
-            Ok((stream, _)) => {
-                let Ok(place) = Arc::clone(&connections).try_acquire_owned() else {
-                    port.clients.refuse();
-                    // It fits in a new socket's buffer; an error means the client is gone.
-                    drop(stream.into_std().and_then(|mut stream| stream.write(TOO_MANY)));
-                    continue;
-                };
-                if let Err(error) = serve(stream, tls.clone(), &port, place) {
-                    tracing::debug!(%error, "a Redis connection closed at once");
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "a Redis connection could not be accepted");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-/// Serves a connection, which holds its permit until it closes.
-fn serve(
-    stream: TcpStream,
-    tls: Option<Tls>,
-    port: &Arc<Port>,
-    place: OwnedSemaphorePermit,
-) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
-    let (from, to) = (stream.peer_addr()?, stream.local_addr()?);
-    port.node.threads().serve(stream, |stream| {
-        let (client, port) = (port.clients.enter(from, to), Arc::clone(port));
+    fn serve(
+        self: Arc<Self>,
+        socket: AcceptedSocket,
+        slot: ConnectionSlot,
+    ) -> impl Future<Output = ()> + Send + 'static {
+        // Registered before its task runs, so that draining cannot miss it.
+        let client = self.clients.enter(socket.remote, socket.local);
         async move {
-            match open(stream, tls, &client).await {
-                Ok(stream) => connection::serve(stream, port, client).await,
-                Err(error) => {
-                    tracing::debug!(%error, address = %client.address(), "no Redis connection");
-                    port.clients.leave(&client);
+            let _slot = slot;
+            match socket.open(session::LOGIN_TIMEOUT, client.must_leave()).await {
+                Some((stream, false)) => return connection::serve(stream, self, client).await,
+                Some((stream, true)) => {
+                    let told = ask_for_tls(stream).await;
+                    tracing::debug!(?told, address = %client.address(), "a client speaks no TLS");
                 }
+                None => {}
             }
-            drop(place);
+            self.clients.leave(&client);
         }
-    })
+    }
+
+    fn begin_draining(&self) {
+        self.clients.dismiss();
+    }
 }
 
-/// Performs the TLS handshake if TLS is on, and rejects plaintext clients.
-async fn open(stream: TcpStream, tls: Option<Tls>, client: &Client) -> std::io::Result<Stream> {
-    let mut stream = tokio::select! {
-        opened = tls::accept(tls.as_ref(), stream) => opened?,
-        () = sleep(session::LOGIN_TIMEOUT) => return Err(std::io::ErrorKind::TimedOut.into()),
-        () = client.must_leave() => return Err(std::io::ErrorKind::TimedOut.into()),
-    };
-    if stream.is_plain() && tls.is_some_and(|tls| !tls.takes_plain()) {
-        // Closing a socket with unread bytes resets it, which can lose the reply.
-        let _bytes = stream.read(&mut [0; 1 << 10]).await?;
-        stream.write_all(NOT_WITHOUT_TLS).await?;
-        stream.shutdown().await?;
-        return Err(std::io::Error::other("it speaks no TLS"));
-    }
-    Ok(stream)
+async fn ask_for_tls(mut stream: Stream) -> io::Result<()> {
+    // Closing a socket with unread bytes resets it, which can lose the reply.
+    read_through_scratch(&mut stream, |_| {}).await?;
+    stream.write_all(NOT_WITHOUT_TLS).await?;
+    stream.shutdown().await
 }
 
 #[cfg(test)]

@@ -18,10 +18,11 @@ use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::call::{Call, Output};
 
 use super::batch::{Batch, Outcome, Pending, Sender, WriteBounds, depends_on_commands};
-use super::capacity::{CLIENT_REPLIES_BYTES_MAX, Held, SMALL_BYTES};
+use super::capacity::{CLIENT_REPLIES_BYTES_MAX, Held};
 use super::port::Port;
 use super::reply::{Answers, Protocol};
 use super::split::{Merge, Split};
+use crate::listener::SMALL_BYTES;
 
 /// Commands awaiting their replies, in order.
 #[derive(Debug)]

@@ -15,16 +15,29 @@ use tokio::time::Instant;
 use super::capacity::Capacity;
 use super::clients::{Client, Clients};
 use super::cluster::Cluster;
+use super::reply;
 use super::stats::Stats;
-use super::{CONNECTIONS_MAX, PortSettings, reply};
 use crate::access::Gate;
+use crate::listener::{ConnectionTable, WhenFull};
+use crate::memory::Memory;
 
 /// Most keys that blocked clients wait for, per connection that the port allows.
 const WAITS_PER_CONNECTION: usize = 10;
+const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// A port's settings.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PortSettings<'a> {
+    /// How to find the other nodes, if it serves cluster clients.
+    pub(crate) cluster: Option<Cluster>,
+    /// Its file descriptor limit, if any.
+    pub(crate) files: Option<u64>,
+    pub(crate) memory: &'a Memory,
+}
 
 /// A port for Redis clients.
 #[derive(Debug)]
-pub(super) struct Port {
+pub(crate) struct Port {
     /// The node, with full rights. Client requests use the node handle of their login.
     pub(super) node: Node,
     pub(super) gate: Arc<Gate>,
@@ -32,7 +45,7 @@ pub(super) struct Port {
     pub(super) cluster: Option<Cluster>,
     pub(super) number: u16,
     pub(super) clients: Arc<Clients>,
-    pub(super) clients_max: u32,
+    pub(super) connections: Arc<ConnectionTable>,
     pub(super) wait_queues: Arc<WaitQueues>,
     pub(super) capacity: Arc<Capacity>,
     pub(super) began: Instant,
@@ -40,15 +53,15 @@ pub(super) struct Port {
 }
 
 impl Port {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: &Node,
         gate: Arc<Gate>,
         number: u16,
         settings: PortSettings<'_>,
     ) -> Self {
         let PortSettings { cluster, files, memory } = settings;
-        let files = files.and_then(|files| u32::try_from(files).ok()).unwrap_or(u32::MAX);
-        let clients_max = CONNECTIONS_MAX.min(files).min(memory.connections_max());
+        let connections = ConnectionTable::new(files, memory, WhenFull::Reject(TOO_MANY_CLIENTS));
+        let waits_max = WAITS_PER_CONNECTION * connections.connections_max as usize;
         // Cluster clients get redirects.
         let route = if cluster.is_some() { Route::Redirect } else { Route::Proxy };
         Self {
@@ -57,11 +70,8 @@ impl Port {
             cluster,
             number,
             clients: Arc::default(),
-            clients_max,
-            wait_queues: WaitQueues::new(
-                node.via(route),
-                WAITS_PER_CONNECTION * clients_max as usize,
-            ),
+            connections,
+            wait_queues: WaitQueues::new(node.via(route), waits_max),
             capacity: Arc::new(Capacity::new(memory)),
             began: Instant::now(),
             stats: Mutex::default(),

@@ -17,11 +17,11 @@ use steadfast_state::entry::call::Output;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
-use super::capacity::SMALL_BYTES;
 use super::clients::{Client, Disconnected};
 use super::port::Port;
 use super::reply::{Answers, Protocol, count};
 use super::wire::Wire;
+use crate::listener::SMALL_BYTES;
 
 /// How often the rights of a subscriber without messages are checked.
 const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);

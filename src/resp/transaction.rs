@@ -14,9 +14,9 @@ use steadfast_state::entry::request::Condition;
 use tokio::time::Instant;
 
 use super::batch::reply_bytes_max;
-use super::capacity::Reservation;
 use super::parser::memory_bytes;
 use super::port::Port;
+use crate::listener::Reservation;
 
 /// Memory that a watched key takes besides its name.
 const WATCHED_MEMORY_BYTES: usize = 128;

@@ -6,40 +6,31 @@
 //! does not mark the end of a pipeline, but its sender then waits for the replies. So a pipeline counts as ended when all
 //! input has been executed and no more has come. Only then, and only if it wrote nothing, are these codes sent.
 
-use std::cell::RefCell;
-use std::future::{pending, poll_fn};
-use std::io;
-use std::pin::{Pin, pin};
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use steadfast_codec::limits;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::capacity::{Held, SMALL_BYTES, STALL_CHECK_INTERVAL};
+use super::capacity::Held;
 use super::clients::{Client, Disconnected};
 use super::parser::{Parser, ProtocolError, Request, memory_bytes};
 use super::reply::Answers;
+use crate::listener::{
+    READ_BYTES, SMALL_BYTES, STALL_CHECK_INTERVAL, WRITE_TIMEOUT, linger, read_through_scratch,
+};
 
-/// How long a client may leave its replies unread.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the rest of a pipeline may lag behind its start: enough for TCP to resend a lost segment.
 const PIPELINE_GAP_MAX: Duration = Duration::from_millis(250);
-/// Most bytes per read, unless an argument is known to be longer.
-const READ_BYTES: usize = 64 << 10;
-/// Timeout per read while draining input at the end: closing a socket with unread bytes can lose the last reply.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Most such reads.
-const DRAIN_READS_MAX: u32 = 100;
-
-thread_local! {
-    /// The shared read buffer, so that an idle connection needs none of its own.
-    static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
-}
+/// How long closing may take after `QUIT`.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most reads of a lingering close.
+const LINGER_READS_MAX: u64 = 100;
 
 /// A client's socket and buffers.
 #[derive(Debug)]
@@ -129,7 +120,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         let Self { stream, input, client, held, .. } = self;
         let read = async {
             if lacking == 0 || input.len() + lacking <= READ_BYTES {
-                return by_scratch(stream, |read| input.extend_from_slice(read)).await;
+                return read_through_scratch(stream, |read| input.extend_from_slice(read)).await;
             }
             // A long argument ends its buffer, so that later commands do not keep that alive.
             input.reserve(lacking);
@@ -151,7 +142,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
             return;
         }
         let Self { stream, input, .. } = self;
-        let more = by_scratch(stream, |read| input.extend_from_slice(read));
+        let more = read_through_scratch(stream, |read| input.extend_from_slice(read));
         let more = if may_retry {
             timeout_at(self.read_at + PIPELINE_GAP_MAX, more).await.ok()
         } else {
@@ -172,28 +163,13 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     pub(super) async fn gone(&mut self) -> Disconnected {
         let Self { stream, input, .. } = self;
         while input.len() < SMALL_BYTES {
-            if !matches!(by_scratch(stream, |read| input.extend_from_slice(read)).await, Ok(1..)) {
+            let read = read_through_scratch(stream, |read| input.extend_from_slice(read)).await;
+            if !matches!(read, Ok(1..)) {
                 return Disconnected;
             }
         }
         pending().await
     }
-}
-
-/// Reads into the shared buffer and passes the bytes to `take`. Returns their count.
-async fn by_scratch(
-    stream: &mut (impl AsyncRead + Unpin),
-    mut take: impl FnMut(&[u8]),
-) -> io::Result<usize> {
-    poll_fn(|context| {
-        SCRATCH.with_borrow_mut(|scratch| {
-            let mut read = ReadBuf::new(scratch);
-            ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
-            take(read.filled());
-            Poll::Ready(Ok(read.filled().len()))
-        })
-    })
-    .await
 }
 
 impl<S: AsyncWrite + Unpin> Wire<S> {
@@ -236,7 +212,7 @@ impl<S: AsyncWrite + Unpin> Wire<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// Ends the connection. With TLS this sends close_notify; without that the client would see it as broken.
     pub(super) async fn close(&mut self) -> Result<(), Disconnected> {
-        timeout(SILENCE_MAX, self.stream.shutdown())
+        timeout(CLOSE_TIMEOUT, self.stream.shutdown())
             .await
             .or(Err(Disconnected))?
             .or(Err(Disconnected))
@@ -244,15 +220,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
 
     /// Shuts down the write side, and drains input until the client goes quiet.
     pub(super) async fn drain_input(&mut self) {
-        let mut left = DRAIN_READS_MAX;
-        // If it has disconnected, there is nothing to drain.
-        if self.stream.shutdown().await.is_err() {
-            return;
-        }
-        while 0 < left
-            && let Ok(Ok(1..)) = timeout(SILENCE_MAX, by_scratch(&mut self.stream, |_| {})).await
-        {
-            left -= 1;
+        if self.stream.shutdown().await.is_ok() {
+            linger(&mut self.stream, LINGER_READS_MAX).await;
         }
     }
 }

@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use rustls::pki_types::ServerName;
-use socket2::{SockRef, TcpKeepalive};
 use steadfast_raft::sys::runtime::spawn;
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
@@ -143,22 +142,6 @@ impl Tls {
     /// Returns how many whole days that is.
     pub(crate) fn days_left(&self) -> u64 {
         self.seconds_left() / DAY_S
-    }
-}
-
-/// Probes begin after a minute of silence, and give up after another.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(60))
-    .with_interval(Duration::from_secs(20))
-    .with_retries(3);
-
-/// Accepts a client's connection, in plaintext if this node has no certificate. Keepalive probes
-/// close it if the client vanishes, as when its host loses power.
-pub(crate) async fn accept(tls: Option<&Tls>, stream: TcpStream) -> io::Result<Stream> {
-    SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-    match tls {
-        Some(tls) => tls.accept(stream, Port::Clients).await,
-        None => Ok(Stream::Plain(stream)),
     }
 }
 

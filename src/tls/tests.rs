@@ -166,14 +166,3 @@ fn an_expired_certificate_is_refused() {
     let why = refusal(of(own.path()));
     assert!(why.contains("expired 2 days ago"), "{why}");
 }
-
-#[tokio::test]
-async fn client_connections_have_tcp_keepalive() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let accepted = accept(None, listener.accept().await.unwrap().0).await.unwrap();
-    let Stream::Plain(stream) = accepted else { panic!("there is no certificate") };
-    let socket = SockRef::from(&stream);
-    assert!(socket.keepalive().unwrap());
-    assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 60);
-}

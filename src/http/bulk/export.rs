@@ -31,10 +31,11 @@ use tokio::time::Instant;
 
 use super::large::{Interrupted, LargeCollection, NextStep};
 use crate::http::capacity::Capacity;
+use crate::http::kv;
 use crate::http::list::{self, Cursor};
 use crate::http::query::{Name, Query};
-use crate::http::{Draining, kv};
 use crate::items;
+use crate::listener::Draining;
 
 const KNOWN: [Name; 6] = [
     Name::Consistency,
@@ -179,7 +180,7 @@ impl Export {
     async fn page(&mut self) -> Result<Bytes, RequestError> {
         let capacity = Arc::clone(&self.capacity);
         let _turn = capacity.turn().await;
-        let size = capacity.page();
+        let size = capacity.responses.page();
         let bytes_max = usize::try_from(size.bytes()).unwrap_or(usize::MAX);
         let scan = Scan {
             from: self.asked.from.clone(),

@@ -31,16 +31,24 @@ mod large;
 const IMPORT_LINES: HeaderName = HeaderName::from_static(header::IMPORT_LINES);
 
 /// Answers a request for an export.
-pub(super) fn export<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(export::export(&app.node, app.draining.clone(), &app.capacity, request))
+pub(super) fn export<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
+    Box::pin(export::export(&app.node, caller.stopping.clone(), &app.capacity, request))
 }
 
 /// Answers an import.
-pub(super) fn import<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
+pub(super) fn import<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    request: Request,
+) -> BoxFuture<'a, Handled> {
     Box::pin(async move {
         let windows = Arc::clone(&app.capacity.import_windows);
         let _running = app.node.begin_import();
-        let imported = import::import(&app.node, app.draining.clone(), windows, request).await;
+        let imported = import::import(&app.node, caller.stopping.clone(), windows, request).await;
         Ok(imported.unwrap_or_else(|stopped| {
             let mut response = problem::response(&stopped.problem);
             response.headers_mut().insert(IMPORT_LINES, stopped.lines.into());

@@ -27,7 +27,8 @@ use super::metrics::{Format, ProcessGauges};
 use super::problem::{ErrorCode, init_error, response};
 use super::query::{Name, Query};
 use super::routes::{self, Handled};
-use super::{App, auth, body, head, listener, text};
+use super::{App, auth, body, head, text};
+use crate::listener::WRITE_TIMEOUT;
 use crate::tls::Tls;
 
 pub(super) mod cache;
@@ -84,7 +85,7 @@ pub(super) fn openapi(_: &App) -> Handled {
 }
 
 pub(super) fn limits(app: &App) -> Handled {
-    let limits = limits_of(app.node.settings(), app.capacity.connections_max());
+    let limits = limits_of(app.node.settings(), app.capacity.connections.connections_max);
     Ok(json(StatusCode::OK, &limits))
 }
 
@@ -203,8 +204,8 @@ fn limits_of(settings: &Settings, connections_max: u32) -> Limits {
         target_bytes_max: head::TARGET_BYTES_MAX as u64,
         head_bytes_max: head::HEAD_BYTES_MAX as u64,
         headers_max: head::HEADERS_MAX as u64,
-        head_ms_max: ms(listener::HEAD_TIMEOUT),
-        answer_stall_ms_max: ms(listener::WRITE_TIMEOUT),
+        head_ms_max: ms(head::HEAD_TIMEOUT),
+        answer_stall_ms_max: ms(WRITE_TIMEOUT),
         init_bytes_max: init::BODY_BYTES_MAX as u64,
         nodes_max: limits::NODES_MAX as u64,
         shards_max: u64::from(limits::SHARDS_MAX),

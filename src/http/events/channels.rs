@@ -236,7 +236,7 @@ mod tests {
     use crate::access::edit::Edit;
     use crate::access::tests::edit;
     use crate::http::fixture::with_connection;
-    use crate::http::listener::{Draining, Phase};
+    use crate::listener::{Draining, ShutdownPhase};
     use crate::resp::tests::with_node;
 
     fn subscription(node: &Node) -> Subscription {
@@ -262,7 +262,7 @@ mod tests {
                     assert!(chunk.len() < 3 * limits::EVENT_CHUNK_BYTES);
                     all.extend_from_slice(&chunk);
                     if !all.is_empty() {
-                        phase.send_replace(Phase::Draining);
+                        phase.send_replace(ShutdownPhase::Draining);
                     }
                 }
                 let mut lines = str::from_utf8(&all).unwrap().lines();

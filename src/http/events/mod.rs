@@ -23,9 +23,9 @@ use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::Draining;
 use super::problem::ErrorCode;
 use super::routes::Route;
+use crate::listener::Draining;
 
 pub(super) mod channels;
 pub(super) mod watch;

@@ -5,7 +5,7 @@ use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::{LeaseTimes, LeasedRead, WaitError};
 
 use super::wait::Wait;
-use crate::http::Draining;
+use crate::listener::Draining;
 
 /// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]

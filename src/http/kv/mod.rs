@@ -16,7 +16,8 @@ use tokio::time::Instant;
 use super::connection::Caller;
 use super::problem::{ErrorCode, RequestKind, request_error};
 use super::routes::Handled;
-use super::{App, Draining, body};
+use super::{App, body};
+use crate::listener::Draining;
 
 mod answer;
 mod command;

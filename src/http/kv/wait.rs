@@ -8,7 +8,7 @@ use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::{BlockingRead, WaitError};
 
 use super::condition::Versions;
-use crate::http::Draining;
+use crate::listener::Draining;
 
 /// What a request waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -104,7 +104,7 @@ fn settings(port: &Port, patterns: &[Bytes]) -> Output {
         ("cluster-enabled", if port.cluster.is_some() { "yes" } else { "no" }.to_owned()),
         ("databases", "1".to_owned()),
         ("latency-monitor-threshold", set.late_ms.to_string()),
-        ("maxclients", port.clients_max.to_string()),
+        ("maxclients", port.connections.connections_max.to_string()),
         ("maxmemory", port.node.memory_bytes_max().unwrap_or(0).to_string()),
         ("maxmemory-policy", port.node.eviction().to_string()),
         ("notify-keyspace-events", port.node.notify_flags().to_string()),

@@ -96,7 +96,7 @@ fn server(port: &Port, lines: &mut Lines) {
 
 fn clients(port: &Port, lines: &mut Lines) {
     lines.add("connected_clients", port.clients.count());
-    lines.add("maxclients", port.clients_max);
+    lines.add("maxclients", port.connections.connections_max);
     lines.add("blocked_clients", port.wait_queues.clients());
 }
 
@@ -132,7 +132,7 @@ fn persistence(port: &Port, lines: &mut Lines) {
 
 fn stats(port: &Port, lines: &mut Lines) {
     lines.add("total_connections_received", port.clients.total());
-    lines.add("rejected_connections", port.clients.refused());
+    lines.add("rejected_connections", port.connections.rejected());
     let removed = port.node.removed();
     lines.add("expired_keys", removed.expired);
     lines.add("evicted_keys", removed.evicted);

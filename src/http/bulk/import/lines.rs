@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::words::Words;
 use super::{LineResult, back_off};
-use crate::http::connection::BUFFER_BYTES_MAX;
+use crate::http::head::BUFFER_BYTES_MAX;
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::{body, ops};
 

@@ -27,7 +27,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use self::lines::{Content, Destination, Expiry, Items, Lines, ParsedLine, Put, StoreError, bad};
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
-use crate::http::{Draining, auth, body, control, list};
+use crate::http::{auth, body, control, list};
+use crate::listener::Draining;
 
 mod lines;
 mod words;

@@ -1,0 +1,258 @@
+//! A client port: accepts connections within its limit, opens them, and shuts down gracefully.
+
+use std::io::{self, ErrorKind, Write};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use steadfast_raft::sys::runtime::{Task, Threads, spawn};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::connections::{ConnectionSlot, ConnectionTable, WhenFull};
+use super::draining::ShutdownPhase;
+use crate::tls::{Port, Stream, Tls};
+
+/// Pause after running out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Minimum interval between warnings about that.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// Closes the connection of a client that vanishes, as when its host loses power.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(20))
+    .with_retries(3);
+
+/// What is spoken on a port.
+pub(crate) trait Protocol: Send + Sync + 'static {
+    /// Its name in messages.
+    const NAME: &str;
+
+    fn connections(&self) -> &Arc<ConnectionTable>;
+
+    /// Returns the task that serves a connection. It holds the slot until the connection closes.
+    fn serve(
+        self: Arc<Self>,
+        socket: AcceptedSocket,
+        slot: ConnectionSlot,
+    ) -> impl Future<Output = ()> + Send + 'static;
+
+    /// Called at shutdown, after the last call of [`Protocol::serve`].
+    fn begin_draining(&self) {}
+}
+
+/// A connection before its TLS handshake.
+#[derive(Debug)]
+pub(crate) struct AcceptedSocket {
+    stream: TcpStream,
+    tls: Option<Tls>,
+    pub(crate) remote: SocketAddr,
+    pub(crate) local: SocketAddr,
+    pub(crate) phase: watch::Receiver<ShutdownPhase>,
+}
+
+/// A running client port.
+#[derive(Debug)]
+pub(crate) struct Listener {
+    protocol: &'static str,
+    accepting: Task<()>,
+    connections: Arc<ConnectionTable>,
+    phase: watch::Sender<ShutdownPhase>,
+}
+
+/// The accept loop's state.
+struct Acceptor<P> {
+    protocol: Arc<P>,
+    tls: Option<Tls>,
+    threads: Threads,
+    phase: watch::Receiver<ShutdownPhase>,
+    warned_at: Option<Instant>,
+}
+
+impl AcceptedSocket {
+    /// Sets the socket's options, and performs the TLS handshake if the client starts one. Also
+    /// returns whether it should have, and must be told so. Gives up if `cancelled` resolves.
+    pub(crate) async fn open(
+        mut self,
+        time_max: Duration,
+        cancelled: impl Future<Output = ()>,
+    ) -> Option<(Stream, bool)> {
+        let opening = async {
+            self.stream.set_nodelay(true)?;
+            SockRef::from(&self.stream).set_tcp_keepalive(&KEEPALIVE)?;
+            let Some(tls) = &self.tls else { return Ok((Stream::Plain(self.stream), false)) };
+            let stream = timeout(time_max, tls.accept(self.stream, Port::Clients)).await??;
+            let lacks_tls = stream.is_plain() && !tls.takes_plain();
+            io::Result::Ok((stream, lacks_tls))
+        };
+        let opened = tokio::select! {
+            biased;
+            opened = opening => opened,
+            () = ShutdownPhase::Closing.reached(&mut self.phase) => return None,
+            () = cancelled => return None,
+        };
+        let address = self.remote;
+        opened
+            .inspect_err(|error| tracing::debug!(%error, %address, "cannot open a connection"))
+            .ok()
+    }
+}
+
+impl Listener {
+    /// Starts to serve a protocol, spreading its connections over `threads`.
+    pub(crate) fn start<P: Protocol>(
+        socket: TcpListener,
+        protocol: P,
+        tls: Option<Tls>,
+        threads: Threads,
+    ) -> Self {
+        let (sender, phase) = watch::channel(ShutdownPhase::Serving);
+        let protocol = Arc::new(protocol);
+        let connections = Arc::clone(protocol.connections());
+        let acceptor = Acceptor { protocol, tls, threads, phase, warned_at: None };
+        Self {
+            protocol: P::NAME,
+            accepting: spawn(acceptor.run(socket)),
+            connections,
+            phase: sender,
+        }
+    }
+
+    /// Resolves with a message if the accept loop stops unexpectedly.
+    pub(crate) async fn failed(&mut self) -> String {
+        match (&mut self.accepting).await {
+            Ok(()) => format!("the {} listener failed: the listener has closed", self.protocol),
+            Err(panicked) => format!("the {} listener failed: {panicked}", self.protocol),
+        }
+    }
+
+    /// Stops accepting and drains; idle connections may stay until `idle_until`. Returns when all
+    /// connections are closed, or at the deadline.
+    pub(crate) async fn shutdown(self, idle_until: Instant, deadline: Instant) {
+        self.phase.send_replace(ShutdownPhase::Refusing);
+        // It exits on request; any panic was already printed.
+        drop(self.accepting.await);
+        self.phase.send_replace(ShutdownPhase::Draining);
+        let drained = self.connections.emptied();
+        tokio::pin!(drained);
+        if timeout_at(idle_until, &mut drained).await.is_ok() {
+            return;
+        }
+        self.phase.send_replace(ShutdownPhase::Closing);
+        if timeout_at(deadline, drained).await.is_err() {
+            let protocol = self.protocol;
+            tracing::warn!(protocol, "some requests were still in progress at shutdown");
+        }
+    }
+}
+
+impl<P: Protocol> Acceptor<P> {
+    async fn run(mut self, socket: TcpListener) {
+        let mut phase = self.phase.clone();
+        loop {
+            tokio::select! {
+                () = self.admit_next(&socket) => {}
+                () = ShutdownPhase::Refusing.reached(&mut phase) => break,
+            }
+        }
+        for (stream, remote) in take_backlog(socket) {
+            let Some(permit) = self.protocol.connections().try_permit() else { break };
+            self.hand_over(stream, remote, permit);
+        }
+        self.protocol.begin_draining();
+    }
+
+    /// Serves or rejects the next connection. Cancelling the call loses none.
+    async fn admit_next(&mut self, socket: &TcpListener) {
+        let connections = Arc::clone(self.protocol.connections());
+        match connections.when_full {
+            WhenFull::EvictIdle => {
+                let permit = connections.permit().await;
+                let (stream, remote) = self.accept(socket).await;
+                self.hand_over(stream, remote, permit);
+            }
+            WhenFull::Reject(reply) => {
+                let (stream, remote) = self.accept(socket).await;
+                if let Some(permit) = connections.try_permit() {
+                    return self.hand_over(stream, remote, permit);
+                }
+                connections.count_rejected();
+                // It fits in a new socket's buffer; an error means that the client is gone.
+                drop(stream.into_std().and_then(|mut stream| stream.write(reply)));
+            }
+        }
+    }
+
+    /// Accepts a connection, evicting others if file descriptors run out.
+    async fn accept(&mut self, socket: &TcpListener) -> (TcpStream, SocketAddr) {
+        use ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
+        loop {
+            let error = match socket.accept().await {
+                Ok(accepted) => return accepted,
+                Err(error) => error,
+            };
+            if matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset) {
+                tracing::debug!(%error, "a connection closed before it was accepted");
+                continue;
+            }
+            if self.warned_at.is_none_or(|warned_at| WARNING_INTERVAL < warned_at.elapsed()) {
+                tracing::warn!(%error, protocol = P::NAME, "cannot accept connections; retrying");
+                self.warned_at = Some(Instant::now());
+            }
+            self.protocol.connections().evict_idle();
+            sleep(ACCEPT_PAUSE).await;
+        }
+    }
+
+    /// Hands a connection to one of the node's threads.
+    fn hand_over(&self, stream: TcpStream, remote: SocketAddr, permit: OwnedSemaphorePermit) {
+        let slot = self.protocol.connections().enter(remote.ip().to_canonical(), permit);
+        let (tls, phase) = (self.tls.clone(), self.phase.clone());
+        let handed = stream.local_addr().and_then(|local| {
+            self.threads.serve(stream, |stream| {
+                let socket = AcceptedSocket { stream, tls, remote, local, phase };
+                Arc::clone(&self.protocol).serve(socket, slot)
+            })
+        });
+        if let Err(error) = handed {
+            tracing::debug!(%error, "a connection closed at once");
+        }
+    }
+}
+
+/// Closes the socket and returns its backlog, which the kernel would otherwise reset.
+fn take_backlog(socket: TcpListener) -> Vec<(TcpStream, SocketAddr)> {
+    let mut streams = Vec::new();
+    let Ok(socket) = socket.into_std() else { return streams };
+    // It does not block: there are none left when it fails.
+    while let Ok((stream, remote)) = socket.accept() {
+        if stream.set_nonblocking(true).is_ok() {
+            streams.extend(TcpStream::from_std(stream).map(|stream| (stream, remote)));
+        }
+    }
+    streams
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn client_connections_have_tcp_keepalive_and_no_delay() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let local = listener.local_addr().unwrap();
+        let _client = TcpStream::connect(local).await.unwrap();
+        let (stream, remote) = listener.accept().await.unwrap();
+        let (_sender, phase) = watch::channel(ShutdownPhase::Serving);
+        let accepted = AcceptedSocket { stream, tls: None, remote, local, phase };
+        let opened = accepted.open(Duration::from_secs(1), pending()).await;
+        let Some((Stream::Plain(stream), false)) = opened else { panic!("{opened:?}") };
+        let socket = SockRef::from(&stream);
+        assert!(socket.keepalive().unwrap() && stream.nodelay().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 60);
+    }
+}

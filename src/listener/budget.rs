@@ -1,0 +1,164 @@
+//! Memory that connections reserve step by step, and wait for.
+//!
+//! All holders of a budget may be waiting for more of it. Each therefore also waits for one of a few
+//! overflow permits, whose holders finish without waiting again. While others wait, a holder must
+//! keep sending or reading: see [`Patience`].
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::memory::{PERMIT_BYTES, Pool};
+
+/// Bytes of each budget that a connection holds without a reservation.
+pub(crate) const SMALL_BYTES: usize = 16 << 10;
+/// Most overflow permits of a budget.
+const OVERFLOWS_MAX: usize = 8;
+
+/// How long a client that holds memory may keep the node waiting, before it has transferred anything.
+const PATIENCE_MIN: Duration = Duration::from_secs(2);
+/// Each byte transferred adds patience, so a client at this rate never runs out of it.
+const RATE_MIN_BYTES_PER_S: f64 = 65_536.0;
+/// The cap on patience. A full socket becomes writable only once a third of its buffer, over a MiB, has been read.
+const PATIENCE_MAX: Duration = Duration::from_secs(8);
+/// How often a stalled transfer is checked. It is also the most that one wait counts, because the node itself may have
+/// been paused.
+pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A pool, with its overflow permits.
+#[derive(Debug)]
+pub(crate) struct MemoryBudget {
+    pub(crate) pool: Pool,
+    overflows: Arc<Semaphore>,
+    /// How many clients wait.
+    waiting: AtomicUsize,
+}
+
+/// A part of a budget, released on drop.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    budget: Arc<MemoryBudget>,
+    permit: Option<OwnedSemaphorePermit>,
+    overflow: Option<OwnedSemaphorePermit>,
+}
+
+/// How much longer a client that holds memory may keep the node waiting.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience(Duration);
+
+impl MemoryBudget {
+    pub(crate) fn new(pool: &Pool, overflows: usize) -> Arc<Self> {
+        let overflows = Arc::new(Semaphore::new(overflows.min(OVERFLOWS_MAX)));
+        Arc::new(Self { pool: pool.clone(), overflows, waiting: AtomicUsize::new(0) })
+    }
+}
+
+impl Reservation {
+    pub(crate) fn empty(budget: &Arc<MemoryBudget>) -> Self {
+        Self { budget: Arc::clone(budget), permit: None, overflow: None }
+    }
+
+    fn permits(&self) -> usize {
+        self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+    }
+
+    /// Returns the bytes that it covers, not counting an overflow permit.
+    pub(crate) fn bytes(&self) -> usize {
+        SMALL_BYTES.max(self.permits() * PERMIT_BYTES)
+    }
+
+    /// Whether it has an overflow permit, which covers any size.
+    pub(crate) fn has_overflow(&self) -> bool {
+        self.overflow.is_some()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.permits() == 0 && self.overflow.is_none()
+    }
+
+    /// Whether it holds memory that another client waits for.
+    pub(crate) fn is_awaited(&self) -> bool {
+        !self.is_empty() && 0 < self.budget.waiting.load(Relaxed)
+    }
+
+    /// Grows or shrinks it to `bytes`, if the pool has room. If not, it stays as it is.
+    pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
+        let (wanted, held) = (permits_for(bytes), self.permits());
+        if wanted < held {
+            drop(self.permit.as_mut().and_then(|permit| permit.split(held - wanted)));
+        } else if held < wanted {
+            let pool = Arc::clone(&self.budget.pool.permits);
+            let Ok(more) = pool.try_acquire_many_owned(narrow(wanted - held)) else { return false };
+            self.add(more);
+        }
+        self.overflow = None;
+        true
+    }
+
+    /// Waits until it covers `bytes`, or has an overflow permit.
+    pub(crate) async fn resize(&mut self, bytes: usize) {
+        if self.try_resize(bytes) || self.overflow.is_some() {
+            return;
+        }
+        let budget = Arc::clone(&self.budget);
+        let lacking = narrow(permits_for(bytes) - self.permits());
+        let from_pool = Arc::clone(&budget.pool.permits).acquire_many_owned(lacking);
+        let _waiting = Waiting::begin(&budget.waiting);
+        tokio::select! {
+            biased;
+            more = from_pool, if bytes <= budget.pool.bytes => self.add(more.expect("it is never closed")),
+            overflow = Arc::clone(&budget.overflows).acquire_owned() => {
+                self.overflow = Some(overflow.expect("it is never closed"));
+            }
+        }
+    }
+
+    fn add(&mut self, more: OwnedSemaphorePermit) {
+        match &mut self.permit {
+            Some(permit) => permit.merge(more),
+            None => self.permit = Some(more),
+        }
+    }
+}
+
+impl Patience {
+    pub(crate) const INITIAL: Self = Self(PATIENCE_MIN);
+
+    /// Records that the node waited so long for the client to send or read so many bytes.
+    pub(crate) fn record_transfer(&mut self, bytes: usize, waited: Duration) {
+        let earned = Duration::from_secs_f64(bytes as f64 / RATE_MIN_BYTES_PER_S);
+        let left = (self.0 + earned).saturating_sub(waited.min(STALL_CHECK_INTERVAL));
+        self.0 = left.min(PATIENCE_MAX);
+    }
+
+    pub(crate) fn is_exhausted(self) -> bool {
+        self.0.is_zero()
+    }
+}
+
+/// Counts a waiting client for as long as it lives.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    fn begin(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+fn permits_for(bytes: usize) -> usize {
+    if bytes <= SMALL_BYTES { 0 } else { bytes.div_ceil(PERMIT_BYTES) }
+}
+
+fn narrow(permits: usize) -> u32 {
+    u32::try_from(permits).expect("what is asked for is bounded")
+}

@@ -1,0 +1,409 @@
+//! A port's connections: their limit, and the eviction of idle and stalled clients.
+//!
+//! Such clients must not hurt others, so they are disconnected when their share is needed. A client
+//! that goes on reading never is.
+//!
+//! A request pays two stores for this: one when it starts and one when its response ends. The
+//! longest-idle client is found lazily: clients are indexed by a lower bound of their idle time
+//! stamp, and one that turns out to have been active since is re-indexed.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use crate::memory::Memory;
+
+/// Maximum connections of a port, if file descriptors and memory allow.
+pub(crate) const CONNECTIONS_MAX: u32 = 10_000;
+/// Extra connections for probes and operators: see [`WhenFull::EvictIdle`].
+pub(crate) const SPARE_CONNECTIONS: u32 = 64;
+/// Minimum idle time before a connection may be evicted.
+const IDLE_MIN: Duration = Duration::from_secs(1);
+/// Pause between searches for an idle client after one found none.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Bytes of large responses awaiting their clients, beyond which stalled clients are disconnected.
+pub(super) const UNSENT_BYTES_MAX: usize = 32 << 20;
+/// How long a client may read nothing before it counts as stalled.
+const STALL_TIME: Duration = Duration::from_secs(10);
+/// Sentinel for "unset" in the time stamps of [`ConnectionState`].
+const UNSET: u64 = u64::MAX;
+
+/// What a port at its limit does with a new connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WhenFull {
+    /// Evicts the longest-idle client. If none is idle, the new one gets a spare slot, or waits.
+    EvictIdle,
+    /// Sends this reply, and closes it.
+    Reject(&'static [u8]),
+}
+
+/// The open connections of a port.
+#[derive(Debug)]
+pub(crate) struct ConnectionTable {
+    /// The limit, without spare slots.
+    pub(crate) connections_max: u32,
+    pub(super) when_full: WhenFull,
+    spare: u32,
+    permits: Arc<Semaphore>,
+    rejected: AtomicU64,
+    /// Times are counted from here, in microseconds.
+    began: Instant,
+    index: Mutex<IdleIndex>,
+    /// Bytes of large responses, unsent or being built.
+    pub(super) unsent_bytes: AtomicUsize,
+}
+
+#[derive(Debug, Default)]
+struct IdleIndex {
+    /// Keyed by [`ConnectionState::indexed_at`] and [`ConnectionState::number`].
+    by_idle_since: BTreeMap<(u64, u64), Arc<ConnectionState>>,
+    next_number: u64,
+    /// When a search last found no idle client.
+    last_failed_search: Option<Instant>,
+}
+
+/// What the table knows of one connection.
+#[derive(Debug)]
+pub(crate) struct ConnectionState {
+    pub(crate) address: IpAddr,
+    /// It has a spare slot, good for one probe or operator request.
+    pub(crate) is_spare: bool,
+    table: Arc<ConnectionTable>,
+    number: u64,
+    connected_at: u64,
+    idle_since: AtomicU64,
+    indexed_at: AtomicU64,
+    /// When it last took a piece of a large response, and that response's size.
+    sending_since: AtomicU64,
+    response_bytes: AtomicUsize,
+    is_cut: AtomicBool,
+    evicted: Notify,
+}
+
+/// A connection's place within the limit, released on drop.
+#[derive(Debug)]
+pub(crate) struct ConnectionSlot {
+    state: Arc<ConnectionState>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl ConnectionTable {
+    /// Sizes it for memory and for the file descriptors that its connections may use, if limited.
+    pub(crate) fn new(files: Option<u64>, memory: &Memory, when_full: WhenFull) -> Arc<Self> {
+        let spare = if when_full == WhenFull::EvictIdle { SPARE_CONNECTIONS } else { 0 };
+        let files = files.and_then(|files| u32::try_from(files).ok()).unwrap_or(u32::MAX);
+        let connections_max =
+            files.saturating_sub(spare).clamp(1, CONNECTIONS_MAX).min(memory.connections_max());
+        Arc::new(Self {
+            connections_max,
+            when_full,
+            spare,
+            permits: Arc::new(Semaphore::new((connections_max + spare) as usize)),
+            rejected: AtomicU64::new(0),
+            began: Instant::now(),
+            index: Mutex::default(),
+            unsent_bytes: AtomicUsize::new(0),
+        })
+    }
+
+    /// Waits for a free slot, evicting idle clients.
+    pub(crate) async fn permit(&self) -> OwnedSemaphorePermit {
+        loop {
+            if let Some(permit) = self.try_permit() {
+                return permit;
+            }
+            self.evict_idle();
+            let freed = Arc::clone(&self.permits).acquire_owned();
+            if let Ok(permit) = timeout(POLL_INTERVAL, freed).await {
+                return permit.expect("nothing closes this semaphore");
+            }
+        }
+    }
+
+    pub(super) fn try_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.permits).try_acquire_owned().ok()
+    }
+
+    pub(super) fn count_rejected(&self) {
+        self.rejected.fetch_add(1, Relaxed);
+    }
+
+    /// Returns how many connections were rejected because the port was full.
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected.load(Relaxed)
+    }
+
+    /// Waits until all connections are closed, admitting no new ones.
+    pub(super) async fn emptied(&self) {
+        let all = self.permits.acquire_many(self.connections_max + self.spare).await;
+        drop(all.expect("nothing closes this semaphore"));
+    }
+
+    /// Registers a connection.
+    pub(crate) fn enter(
+        self: &Arc<Self>,
+        address: IpAddr,
+        permit: OwnedSemaphorePermit,
+    ) -> ConnectionSlot {
+        let is_full = self.permits.available_permits() < self.spare as usize;
+        let is_spare = is_full && !self.evict_idle();
+        let now = self.now();
+        let mut index = self.index();
+        let number = index.next_number;
+        index.next_number += 1;
+        let state = Arc::new(ConnectionState {
+            address,
+            is_spare,
+            table: Arc::clone(self),
+            number,
+            connected_at: now,
+            idle_since: AtomicU64::new(now),
+            indexed_at: AtomicU64::new(now),
+            sending_since: AtomicU64::new(UNSET),
+            response_bytes: AtomicUsize::new(0),
+            is_cut: AtomicBool::new(false),
+            evicted: Notify::new(),
+        });
+        index.by_idle_since.insert((now, number), Arc::clone(&state));
+        ConnectionSlot { state, _permit: permit }
+    }
+
+    /// Evicts the longest-idle client, if the port does so. Returns whether there was one.
+    pub(super) fn evict_idle(&self) -> bool {
+        let mut index = self.index();
+        let has_just_failed =
+            index.last_failed_search.is_some_and(|at| at.elapsed() < POLL_INTERVAL);
+        if has_just_failed || self.when_full != WhenFull::EvictIdle {
+            return false;
+        }
+        let (now, idle_min) = (self.now(), micros(IDLE_MIN));
+        while let Some(first) = index.by_idle_since.first_entry() {
+            let ((indexed_at, number), idle_since) =
+                (*first.key(), first.get().idle_since.load(Relaxed));
+            // All others are indexed later, and none has been idle for longer.
+            if now < indexed_at.saturating_add(idle_min) {
+                break;
+            }
+            let client = first.remove();
+            if idle_since == indexed_at {
+                client.evicted.notify_one();
+                return true;
+            }
+            let indexed_at = if idle_since == UNSET { now } else { idle_since };
+            client.indexed_at.store(indexed_at, Relaxed);
+            index.by_idle_since.insert((indexed_at, number), client);
+        }
+        index.last_failed_search = Some(Instant::now());
+        false
+    }
+
+    /// Disconnects the longest-stalled readers until `excess` bytes are free.
+    pub(super) fn disconnect_stalled(&self, mut excess: usize) {
+        let Some(since) = self.now().checked_sub(micros(STALL_TIME)) else { return };
+        let index = self.index();
+        let mut slow: Vec<_> = index
+            .by_idle_since
+            .values()
+            .map(|client| (client.sending_since.load(Relaxed), client))
+            .filter(|(sending_since, client)| {
+                *sending_since <= since && !client.is_cut.load(Relaxed)
+            })
+            .collect();
+        slow.sort_by_key(|(sending_since, _)| *sending_since);
+        for (_, client) in slow {
+            if excess == 0 {
+                return;
+            }
+            excess = excess.saturating_sub(client.response_bytes.load(Relaxed));
+            tracing::debug!(
+                client = %client.address,
+                "disconnected a client that stopped reading its response"
+            );
+            client.is_cut.store(true, Relaxed);
+            client.evicted.notify_one();
+        }
+    }
+
+    fn now(&self) -> u64 {
+        micros(self.began.elapsed())
+    }
+
+    fn index(&self) -> MutexGuard<'_, IdleIndex> {
+        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ConnectionState {
+    pub(crate) fn begin_request(&self) {
+        self.idle_since.store(UNSET, Relaxed);
+    }
+
+    pub(crate) fn end_request(&self) {
+        self.idle_since.store(self.table.now(), Relaxed);
+    }
+
+    /// Whether no request is in progress.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.idle_since.load(Relaxed) != UNSET
+    }
+
+    /// Whether it has never sent a request.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.idle_since.load(Relaxed) == self.connected_at
+    }
+
+    /// Records the size of a large pending response.
+    pub(crate) fn begin_large_response(&self, bytes: usize) {
+        self.end_large_response();
+        self.response_bytes.store(bytes, Relaxed);
+        self.sending_since.store(self.table.now(), Relaxed);
+        let all = self.table.unsent_bytes.fetch_add(bytes, Relaxed) + bytes;
+        if UNSENT_BYTES_MAX < all {
+            self.table.disconnect_stalled(all - UNSENT_BYTES_MAX);
+        }
+    }
+
+    /// Records that it has taken a piece of that response.
+    pub(crate) fn took_piece(&self) {
+        self.sending_since.store(self.table.now(), Relaxed);
+    }
+
+    /// Records that the large response was sent.
+    pub(crate) fn end_large_response(&self) {
+        let bytes = self.response_bytes.swap(0, Relaxed);
+        if 0 < bytes {
+            self.sending_since.store(UNSET, Relaxed);
+            self.table.unsent_bytes.fetch_sub(bytes, Relaxed);
+        }
+    }
+
+    /// Waits until the connection is evicted.
+    pub(crate) async fn evicted(&self) {
+        self.evicted.notified().await;
+    }
+
+    /// Whether it must be closed at once, even mid-response.
+    pub(crate) fn is_cut(&self) -> bool {
+        self.is_cut.load(Relaxed)
+    }
+}
+
+impl Deref for ConnectionSlot {
+    type Target = Arc<ConnectionState>;
+
+    fn deref(&self) -> &Arc<ConnectionState> {
+        &self.state
+    }
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        // Its key in the index changes under this lock.
+        let mut index = self.state.table.index();
+        index.by_idle_since.remove(&(self.state.indexed_at.load(Relaxed), self.state.number));
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::time::advance;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns a table for three clients.
+    fn small() -> Arc<ConnectionTable> {
+        let files = u64::from(SPARE_CONNECTIONS + 3);
+        ConnectionTable::new(Some(files), &Memory::new(None), WhenFull::EvictIdle)
+    }
+
+    async fn enter(table: &Arc<ConnectionTable>) -> ConnectionSlot {
+        table.enter(IpAddr::from([127, 0, 0, 1]), table.permit().await)
+    }
+
+    fn evicted(connections: &[ConnectionSlot]) -> Vec<bool> {
+        connections.iter().map(|slot| slot.evicted().now_or_never().is_some()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn longest_idle_client_is_evicted() {
+        let table = small();
+        let mut connections = Vec::new();
+        for _ in 0..3 {
+            connections.push(enter(&table).await);
+            advance(SECOND).await;
+        }
+        // The first has asked since, and the second is still being answered.
+        connections[0].begin_request();
+        connections[0].end_request();
+        connections[1].begin_request();
+        advance(SECOND).await;
+        connections.push(enter(&table).await);
+        assert_eq!(evicted(&connections), [false, false, true, false]);
+        connections.push(enter(&table).await);
+        assert_eq!(evicted(&connections), [true, false, false, false, false]);
+        assert!(connections.iter().all(|slot| !slot.is_spare));
+        // The others have only just come, or are busy.
+        connections.push(enter(&table).await);
+        assert!(connections[5].is_spare);
+        assert_eq!(evicted(&connections), [false; 6]);
+        advance(SECOND).await;
+        connections.push(enter(&table).await);
+        assert_eq!(evicted(&connections), [false, false, false, true, false, false, false]);
+        drop(connections);
+        assert!(!enter(&table).await.is_spare);
+        assert!(table.index().by_idle_since.is_empty(), "nobody is remembered");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_client_gets_an_idle_clients_slot() {
+        let table = small();
+        let mut connections = Vec::new();
+        for _ in 0..SPARE_CONNECTIONS + 3 {
+            connections.push(enter(&table).await);
+        }
+        let (next, ()) = tokio::join!(enter(&table), async {
+            connections[0].evicted().await;
+            connections.remove(0);
+        });
+        assert!(!next.is_spare, "others are idle, too");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn port_that_rejects_has_no_spare_slots_and_evicts_nobody() {
+        let table = ConnectionTable::new(Some(2), &Memory::new(None), WhenFull::Reject(b"full"));
+        let connections = [enter(&table).await, enter(&table).await];
+        advance(2 * IDLE_MIN).await;
+        assert!(table.try_permit().is_none() && !table.evict_idle());
+        assert!(connections.iter().all(|slot| !slot.is_spare));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_stalled_readers_are_cut_off() {
+        let table = small();
+        let connections = [enter(&table).await, enter(&table).await, enter(&table).await];
+        for slot in &connections {
+            slot.begin_large_response(15 << 20);
+            advance(4 * SECOND).await;
+        }
+        assert_eq!(evicted(&connections), [false; 3], "nobody was slow when there was too much");
+        connections[2].begin_large_response(15 << 20);
+        assert_eq!(evicted(&connections), [true, false, false]);
+        assert!(connections[0].is_cut());
+        connections.iter().for_each(|slot| slot.end_large_response());
+        assert_eq!(table.unsent_bytes.load(Relaxed), 0);
+    }
+}

@@ -1,0 +1,63 @@
+//! The phases of a graceful shutdown.
+//!
+//! HTTP/1.1 cannot announce that an idle connection is about to close: a request in flight is lost,
+//! with an unknown outcome. So a protocol may keep idle connections open for a while, and give each
+//! one more response, marked as the last.
+//!
+//! The order of the phases matters: a client that was told to close may reconnect at once and must
+//! be refused. A connection made at the instant the listener closes is reset.
+
+use std::future::pending;
+
+use tokio::sync::watch;
+
+use super::socket::SharedReader;
+
+/// How far a listener has come in shutting down.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ShutdownPhase {
+    #[default]
+    Serving,
+    /// It takes no more connections.
+    Refusing,
+    /// Each response is the last of its connection.
+    Draining,
+    /// It takes no more requests, and closes what is idle.
+    Closing,
+}
+
+/// Signals that waiting requests should respond at once.
+#[derive(Clone, Debug)]
+pub(crate) struct Draining {
+    phase: watch::Receiver<ShutdownPhase>,
+    reader: Option<SharedReader>,
+}
+
+impl ShutdownPhase {
+    /// Waits until the listener reaches this phase.
+    pub(crate) async fn reached(self, phase: &mut watch::Receiver<Self>) {
+        // An error means that the listener is gone, which counts too.
+        drop(phase.wait_for(|phase| self <= *phase).await);
+    }
+}
+
+impl Draining {
+    /// Fires when the listener drains or, given a reader, when the client half-closes.
+    pub(crate) fn new(phase: watch::Receiver<ShutdownPhase>, reader: Option<SharedReader>) -> Self {
+        Self { phase, reader }
+    }
+
+    /// Waits until then.
+    pub(crate) async fn begun(&mut self) {
+        let client_ended = async {
+            match &self.reader {
+                Some(reader) => reader.ended().await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            () = ShutdownPhase::Draining.reached(&mut self.phase) => {}
+            () = client_ended => {}
+        }
+    }
+}
