@@ -1,7 +1,7 @@
 //! Access control for HTTP: token and password logins, admin routes, and protection
 //! against cross-site request forgery.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, WWW_AUTHENTICATE};
@@ -16,28 +16,13 @@ use steadfast_state::permissions::{Category, Need, Permission};
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
-use super::connection::Caller;
+use super::app::{App, Caller};
+use super::body;
 use super::problem::ErrorCode;
-use super::routes::{Handled, Route};
-use super::{App, body, mutates, outcome};
+use super::response::{Handled, mutates, outcome};
+use super::route::Route;
 use crate::access::audit::Actor;
 use crate::access::{self, DEFAULT_USER, Login, LoginError};
-
-/// Caches the connection's last credentials, so they are checked once. A proxy may change them per request.
-#[derive(Default)]
-pub(super) struct LastLogin(Mutex<Option<(Vec<u8>, Arc<Login>)>>);
-
-impl std::fmt::Debug for LastLogin {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("LastLogin(secret)")
-    }
-}
-
-impl LastLogin {
-    fn lock(&self) -> MutexGuard<'_, Option<(Vec<u8>, Arc<Login>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// What a change has set, on its way from a handler to the audit log.
 #[derive(Clone)]
@@ -179,6 +164,7 @@ mod tests {
     use crate::access::edit::{Edit, UserEdit};
     use crate::access::tests::{CALLERS, allowed, check_table, edit, set_user};
     use crate::http::fixture::{Connection, with_connection};
+    use crate::http::router::respond;
     use crate::http::routes::ROUTES;
 
     /// Returns a query and body that exercise all of a route's permissions on `app:k`.
@@ -280,14 +266,14 @@ mod tests {
     #[test]
     fn an_admin_deleted_before_its_body_comes_changes_nothing() {
         with_connection(1, async |Connection { app, caller }| {
-            let late = app.clone();
+            let late = Arc::clone(app);
             let body = axum::body::Body::from_stream(futures_util::stream::once(async move {
                 edit(&late.gate, &late.node, &Edit::DeleteUser("admin")).await.map(|_| "{}")
             }));
             let request =
                 Request::post("/v1/placement/pause").header(AUTHORIZATION, "Bearer admin");
             assert_eq!(
-                Box::pin(app.answer(request.body(body).unwrap(), caller)).await.status(),
+                Box::pin(respond(app, caller, request.body(body).unwrap())).await.status(),
                 403
             );
         });

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::HttpBody;
-use axum::response::Response;
-use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;
+use super::response::Handled;
 use crate::listener::{
     CONNECTIONS_MAX, ConnectionTable, ResponseBudget, SPARE_CONNECTIONS, WhenFull,
 };
@@ -74,11 +73,11 @@ impl Capacity {
 
     /// Runs a read. If its response is large and there is no memory for it, drops it, waits for
     /// that memory and reads again.
-    pub(super) async fn read<F: Future<Output = Result<Response, Box<Problem>>>>(
+    pub(super) async fn read<F: Future<Output = Handled>>(
         &self,
         deadline: Instant,
         read: impl Fn() -> F,
-    ) -> F::Output {
+    ) -> Handled {
         let response = read().await?;
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
         if bytes <= SMALL_ANSWER_BYTES || self.responses.has_room_for(bytes) {
@@ -96,6 +95,7 @@ impl Capacity {
 
 #[cfg(test)]
 mod tests {
+    use axum::response::Response;
     use futures_util::FutureExt;
     use tokio::time::{advance, sleep};
 

@@ -28,11 +28,11 @@ use tokio::io::join;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::App;
-use super::auth::LastLogin;
+use super::app::{App, Caller, LastLogin};
 use super::body::{BodyReturn, PolledFrame};
 use super::capacity::SMALL_ANSWER_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
+use super::router::respond;
 use crate::listener::{
     AcceptedSocket, ConnectionSlot, ConnectionState, ConnectionTable, Draining, Protocol,
     SharedReader, ShutdownPhase, TimedWriter, linger,
@@ -45,19 +45,6 @@ const PIECE_BYTES: usize = 64 << 10;
 const GONE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest lingering close.
 const LINGER_TOTAL_MAX: Duration = Duration::from_secs(30);
-
-/// The client of a request.
-#[derive(Debug)]
-pub(super) struct Caller {
-    pub(super) client: Arc<ConnectionState>,
-    /// Signals that the node is stopping or the client has half-closed.
-    pub(super) draining: Draining,
-    /// Signals only that the node is stopping.
-    pub(super) stopping: Draining,
-    /// Whether the connection is unencrypted although the node requires TLS.
-    pub(super) lacks_tls: bool,
-    pub(super) last_login: LastLogin,
-}
 
 /// The client disconnected before its response.
 #[derive(Debug, thiserror::Error)]
@@ -92,7 +79,7 @@ impl Protocol for App {
 async fn serve_requests(
     stream: Stream,
     lacks_tls: bool,
-    app: &App,
+    app: &Arc<App>,
     mut phase: watch::Receiver<ShutdownPhase>,
     slot: &ConnectionSlot,
 ) {
@@ -101,13 +88,13 @@ async fn serve_requests(
     let io = TokioIo::new(join(reader.clone(), TimedWriter::new(write_half)));
     let draining = Draining::new(phase.clone(), Some(reader.clone()));
     let stopping = Draining::new(phase.clone(), None);
-    let caller = &Caller {
+    let caller = &Arc::new(Caller {
         client: Arc::clone(slot),
         draining,
         stopping,
         lacks_tls,
         last_login: LastLogin::default(),
-    };
+    });
     let (answered_in, reader, body_return) = (&phase.clone(), &reader, &BodyReturn::new());
     let service = service_fn(|request: hyper::Request<Incoming>| async move {
         let has_body = !request.body().is_end_stream();
@@ -115,7 +102,7 @@ async fn serve_requests(
         caller.client.begin_request();
         let mut response = tokio::select! {
             biased;
-            response = app.answer(request.map(|body| body_return.lend(body)), caller) => response,
+            response = respond(app, caller, request.map(|body| body_return.lend(body))) => response,
             () = gone(reader) => return Err(Disconnected),
         };
         let skipped = match has_body.then(|| body_return.rest()).flatten() {
@@ -127,12 +114,7 @@ async fn serve_requests(
         }
         Ok(response.map(|body| Answer::new(body, Arc::clone(&caller.client))))
     });
-    let served = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .max_buf_size(BUFFER_BYTES_MAX)
-        .half_close(true)
-        .serve_connection(io, service);
+    let served = http1_builder().serve_connection(io, service);
     tokio::pin!(served);
     let ended = tokio::select! {
         biased;
@@ -162,6 +144,13 @@ async fn serve_requests(
         _ = timeout(LINGER_TOTAL_MAX, linger(&mut reader, u64::MAX)) => {}
         () = slot.evicted() => {}
     }
+}
+
+fn http1_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    builder.max_buf_size(BUFFER_BYTES_MAX).half_close(true);
+    builder
 }
 
 /// Waits until the client has certainly given up.

@@ -8,17 +8,16 @@ use axum::response::Response;
 use http_body_util::BodyExt;
 use tokio::sync::watch;
 
-use super::App;
-use super::auth::LastLogin;
-use super::connection::Caller;
+use super::app::{App, Caller, LastLogin};
+use super::router::respond;
 use crate::access::tests::with_users;
 use crate::listener::Draining;
 use crate::memory::Memory;
 
 /// One connection, on which each request may be of another user, as behind a proxy.
 pub(super) struct Connection {
-    pub(super) app: App,
-    pub(super) caller: Caller,
+    pub(super) app: Arc<App>,
+    pub(super) caller: Arc<Caller>,
 }
 
 pub(super) fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) {
@@ -34,7 +33,7 @@ pub(super) fn with_connection(shards: u32, test: impl AsyncFnOnce(&Connection)) 
             lacks_tls: false,
             last_login: LastLogin::default(),
         };
-        test(&Connection { app, caller }).await;
+        test(&Connection { app: app.into(), caller: caller.into() }).await;
     });
 }
 
@@ -48,7 +47,8 @@ impl Connection {
         if let Some(user) = user {
             request = request.header(AUTHORIZATION, format!("Bearer {user}"));
         }
-        Box::pin(self.app.answer(request.body(body.to_owned().into()).unwrap(), &self.caller)).await
+        Box::pin(respond(&self.app, &self.caller, request.body(body.to_owned().into()).unwrap()))
+            .await
     }
 
     pub(super) async fn ask(&self, user: &str, line: &str, body: &str) -> String {

@@ -9,13 +9,11 @@
 //!   base64url of  version u8 = 1 | cluster u128 | key
 //! ```
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::header;
 use steadfast_cli::api::key::{from_key64, to_key64};
 use steadfast_cli::api::list::{ListAnswer, ListItem, ListedShard};
@@ -27,15 +25,13 @@ use steadfast_codec::types::ClusterId;
 use steadfast_raft::node::api::{
     Consistency, Content, Kind, Listed, Page, RequestError, Route, Scan, Status,
 };
-use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
-use super::capacity::Capacity;
-use super::connection::Caller;
+use super::app::{App, Caller};
 use super::problem::{ErrorCode, RequestKind, request_error};
-use super::query::{Name, Query};
-use super::routes::Handled;
-use super::{App, control, kv, ops};
+use super::query::{Name, Query, contradictory};
+use super::response::{Handled, json};
+use super::{kv, ops};
 
 /// Bytes of JSON that a key takes beside key and value.
 const ITEM_BYTES: usize = 128;
@@ -52,21 +48,17 @@ const KNOWN: [Name; 8] = [
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 
 /// Answers a request for a list.
-pub(super) fn serve<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(async move { list(&app.node, &app.capacity, request.uri(), request.headers()).await })
-}
-
-async fn list(node: &Node, capacity: &Arc<Capacity>, uri: &Uri, headers: &HeaderMap) -> Handled {
-    let started = Instant::now();
+pub(super) async fn serve(app: &App, _: &Caller, request: Request) -> Handled {
+    let (App { node, capacity, .. }, started) = (app, Instant::now());
     let cluster = node.cluster().unwrap_or_default();
-    let (scan, timeout) = parse(uri, headers, cluster)?;
+    let (scan, timeout) = parse(request.uri(), request.headers(), cluster)?;
     let _turn = if scan.values { capacity.turn().await } else { None };
     let size = capacity.responses.page();
     let scan = Scan { bytes_max: size.bytes(), ..scan };
     let bytes_max = usize::try_from(scan.bytes_max).unwrap_or(usize::MAX);
     let page = node.list(scan, Consistency::Linearizable, &[], started + timeout).await;
     let page = page.map_err(|error| unlisted(&error, &node.status()))?;
-    let mut response = control::json(StatusCode::OK, &answer(page, cluster, bytes_max));
+    let mut response = json(StatusCode::OK, &answer(page, cluster, bytes_max));
     response.headers_mut().insert(CONSISTENCY, HeaderValue::from_static("linearizable"));
     Ok(response)
 }
@@ -85,8 +77,8 @@ fn parse(
     let query = Query::parse(uri, &KNOWN)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     require_forwarding(headers)?;
-    let prefix = bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
-    let start = bytes(&query, Name::Start, Name::Start64)?;
+    let prefix = query.bytes(Name::Prefix, Name::Prefix64)?.unwrap_or_default();
+    let start = query.bytes(Name::Start, Name::Start64)?;
     let from = match (query.get(Name::Cursor), start) {
         (None, start) => start.unwrap_or_default(),
         (Some(text), None) => Cursor::parse(text, cluster)?.next_key(),
@@ -94,7 +86,7 @@ fn parse(
     };
     let keys_max = query.get(Name::Limit).map(limit).transpose()?;
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
-    let values = flag(&query, Name::Values)?;
+    let values = query.flag(Name::Values)?;
     let keys_max = keys_max.unwrap_or(most);
     Ok((Scan { from, prefix, keys_max, bytes_max: 0, values }, timeout))
 }
@@ -109,59 +101,13 @@ pub(super) fn require_forwarding(headers: &HeaderMap) -> Result<(), Box<Problem>
     Err(ErrorCode::BadRoute.with_hint(detail, hint))
 }
 
-/// Reads bytes that are given as text or as base64url.
-pub(super) fn bytes(
-    query: &Query<'_>,
-    text: Name,
-    base64: Name,
-) -> Result<Option<Bytes>, Box<Problem>> {
-    let bytes = match (query.get(text), query.get(base64)) {
-        (None, None) => return Ok(None),
-        (Some(_), Some(_)) => return Err(contradictory("a string and its base64url form")),
-        (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
-        (None, Some(text)) => {
-            let bytes = from_key64(text.as_bytes()).map(Bytes::from);
-            bytes.ok_or_else(|| {
-                bad_parameter(format!("{text:?} is not base64url"), "prefix=cart/")
-            })?
-        }
-    };
-    if limits::KEY_BYTES_MAX < bytes.len() {
-        let detail =
-            format!("it has {} bytes; keys have at most {}", bytes.len(), limits::KEY_BYTES_MAX);
-        return Err(bad_parameter(detail, "prefix=cart/"));
-    }
-    Ok(Some(bytes))
-}
-
-/// Reads a parameter that is true, or false as without it.
-pub(super) fn flag(query: &Query<'_>, name: Name) -> Result<bool, Box<Problem>> {
-    match query.get(name) {
-        None | Some("false") => Ok(false),
-        Some("true") => Ok(true),
-        Some(other) => {
-            let name = name.as_str();
-            let detail = format!("{name}={other} is neither true nor false");
-            Err(bad_parameter(detail, &format!("{name}=true")))
-        }
-    }
-}
-
 fn limit(text: &str) -> Result<u32, Box<Problem>> {
     let most = u32::try_from(limits::PAGE_KEYS_MAX).expect("a small number");
     let number = text.parse().ok().filter(|number| (1..=most).contains(number));
     number.ok_or_else(|| {
-        bad_parameter(format!("limit={text} is not a number from 1 to {most}"), "limit=100")
+        ErrorCode::BadParameter
+            .with_hint(format!("limit={text} is not a number from 1 to {most}"), "limit=100")
     })
-}
-
-fn contradictory(what: &str) -> Box<Problem> {
-    let detail = format!("{what} contradict each other");
-    ErrorCode::RepeatedParameter.with_hint(detail, "send one of them")
-}
-
-pub(super) fn bad_parameter(detail: String, hint: &str) -> Box<Problem> {
-    ErrorCode::BadParameter.with_hint(detail, hint)
 }
 
 /// Renders a page, up to this many bytes, or one key.

@@ -30,12 +30,12 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
-use super::connection::Caller;
+use super::app::{App, Caller};
 use super::ops::{self, ParsedOp};
 use super::problem::{self, ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
-use super::routes::Handled;
-use super::{App, auth, body, control, kv};
+use super::response::{Handled, json};
+use super::{auth, body, kv};
 use crate::listener::ResponseShare;
 
 /// Longest body.
@@ -188,7 +188,7 @@ async fn execute_all(
     debug_assert_eq!(done.len(), count);
     let results: Vec<Item> = done.into_iter().map(|(_, item)| item).collect();
     let failed = results.iter().filter(|item| item.outcome != ItemOutcome::Applied).count();
-    let mut response = control::json(StatusCode::OK, &ManyAnswer { results });
+    let mut response = json(StatusCode::OK, &ManyAnswer { results });
     response.headers_mut().insert(FAILED, failed.into());
     response
 }

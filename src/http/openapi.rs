@@ -20,10 +20,11 @@ use steadfast_cli::api::problem::{CONTENT_TYPE, Problem};
 use steadfast_cli::api::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION};
 use steadfast_codec::limits;
 
-use super::events::EVENT_STREAM;
+use super::events::stream::EVENT_STREAM;
 use super::metrics::Format;
 use super::problem::ErrorCode;
-use super::routes::{Answer, Body, ROUTES, Route};
+use super::route::{Payload, Route};
+use super::routes::ROUTES;
 
 /// The document, rendered once.
 static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(render()));
@@ -153,44 +154,37 @@ fn refusal(status: u16, problem: &Value) -> Value {
 
 /// Returns what a route is about.
 fn tag(route: &Route) -> &'static str {
-    const KEYS: [&str; 10] = [
-        "/v1/kv",
-        "/v1/incr",
-        "/v1/txn",
-        "/v1/command",
-        "/v1/mget",
-        "/v1/batch",
-        "/v1/delete-prefix",
-        "/v1/export",
-        "/v1/import",
-        "/v1/watch",
-    ];
-    const CLUSTER: [&str; 9] = [
-        "/v1/users",
-        "/v1/roles",
-        "/v1/cluster",
-        "/v1/cache",
-        "/v1/eviction",
-        "/v1/namespaces",
-        "/v1/shards",
-        "/v1/placement",
-        "/v1/operations",
-    ];
-    let is_in = |paths: &[&str]| paths.iter().any(|path| route.path.starts_with(path));
-    match () {
-        () if is_in(&KEYS) => "keys",
-        () if is_in(&CLUSTER) => "cluster",
-        () if is_in(&["/v1/publish", "/v1/subscribe"]) => "channels",
-        () => "node",
+    match route.label {
+        "cluster" | "node" => route.label,
+        "publish" | "subscribe" => "channels",
+        _ => "keys",
     }
 }
 
-fn operation(route: &Route, schemas: &mut Schemas) -> Value {
+/// Describes a body by its media types.
+fn content(payload: Payload, schemas: &mut SchemaGenerator) -> Option<Value> {
     // Non-JSON bodies need a schema too, or generated clients omit them.
-    let (bytes, text) = (
-        json!({ "schema": { "type": "string", "format": "binary" } }),
-        json!({ "schema": { "type": "string" } }),
-    );
+    let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
+    let mut text = json!({ "schema": { "type": "string" } });
+    Some(match payload {
+        Payload::None => return None,
+        Payload::Bytes => json!({ "application/octet-stream": bytes }),
+        Payload::Text => json!({ "text/plain": text }),
+        Payload::Lines => json!({ NDJSON: bytes }),
+        Payload::Events(schema) => {
+            // OpenAPI 3.1 has no keyword for the items of a stream.
+            text["x-itemSchema"] = schema(schemas).to_value();
+            json!({ NDJSON: text, EVENT_STREAM: text })
+        }
+        Payload::Metrics => json!({
+            Format::Prometheus.content_type(): text,
+            Format::OpenMetrics.content_type(): text,
+        }),
+        Payload::Json(schema) => json!({ "application/json": { "schema": schema(schemas) } }),
+    })
+}
+
+fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let mut operation =
         json!({ "operationId": route.name, "tags": [tag(route)], "summary": route.summary });
     if !route.parameters.is_empty() {
@@ -198,16 +192,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         operation["parameters"] =
             each.map(|name| json!({ "$ref": format!("#/components/parameters/{name}") })).collect();
     }
-    let body = match route.body {
-        Body::None => None,
-        Body::Bytes => Some(json!({ "application/octet-stream": bytes })),
-        Body::Lines => Some(json!({ NDJSON: bytes })),
-        Body::Json(schema) => {
-            let schema = schema(&mut schemas.requests).to_value();
-            Some(json!({ "application/json": { "schema": schema } }))
-        }
-    };
-    if let Some(content) = body {
+    if let Some(content) = content(route.body, &mut schemas.requests) {
         // An empty message is one, too.
         let required = route.name != "publish";
         operation["requestBody"] = json!({ "required": required, "content": content });
@@ -216,27 +201,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     for (status, what, answer) in route.answers {
         let mut response =
             json!({ "description": what, "headers": success_headers(route, *status) });
-        let content = match answer {
-            Answer::Empty => None,
-            Answer::Bytes => Some(json!({ "application/octet-stream": bytes })),
-            Answer::Text => Some(json!({ "text/plain": text })),
-            Answer::Lines => Some(json!({ NDJSON: bytes })),
-            Answer::Events(schema) => {
-                // OpenAPI 3.1 has no keyword for the items of a stream.
-                let mut stream = text.clone();
-                stream["x-itemSchema"] = schema(&mut schemas.answers).to_value();
-                Some(json!({ NDJSON: stream, EVENT_STREAM: stream }))
-            }
-            Answer::Metrics => Some(json!({
-                Format::Prometheus.content_type(): text,
-                Format::OpenMetrics.content_type(): text,
-            })),
-            Answer::Json(schema) => {
-                let schema = schema(&mut schemas.answers).to_value();
-                Some(json!({ "application/json": { "schema": schema } }))
-            }
-        };
-        if let Some(content) = content {
+        if let Some(content) = content(*answer, &mut schemas.answers) {
             response["content"] = content;
         }
         responses.insert(status.to_string(), response);

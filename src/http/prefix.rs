@@ -5,18 +5,17 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::call::{PrefixDeleted, PrefixError};
 use tokio::time::Instant;
 
-use super::connection::Caller;
+use super::app::{App, Caller};
 use super::problem::{ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
-use super::routes::Handled;
-use super::{App, auth, body, control, list, ops, outcome};
+use super::response::{Handled, json, outcome};
+use super::{auth, body, list, ops};
 use crate::access::Login;
 
 /// Maximum body size, with room for JSON escapes.
@@ -25,15 +24,7 @@ const BODY_BYTES_MAX: usize = 8 * limits::KEY_BYTES_MAX;
 const EXAMPLE: &str = "send {\"prefix\": \"cart/\"} as application/json";
 
 /// Deletes keys by prefix.
-pub(super) fn delete<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(serve(app, caller, request))
-}
-
-async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
+pub(super) async fn delete(app: &App, caller: &Caller, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
@@ -56,7 +47,7 @@ async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
         Ok(PrefixDeleted { deleted, complete }) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));
-            Ok(control::json(StatusCode::OK, &DeletePrefixAnswer { deleted, complete }))
+            Ok(json(StatusCode::OK, &DeletePrefixAnswer { deleted, complete }))
         }
         Err(error) => {
             let problem = failure(app, &error);
@@ -101,6 +92,7 @@ mod tests {
 
     use super::*;
     use crate::http::fixture::{Connection, with_connection};
+    use crate::http::router::respond;
 
     /// More keys than two steps of 0.2 delete.
     const MANY: usize = 2 * limits::DELETED_PER_ENTRY_MAX + 1;
@@ -177,7 +169,7 @@ mod tests {
                 .header("content-type", "application/json")
                 .header("steadfast-route", "local");
             let local = local.body(r#"{"prefix": "app:"}"#.into()).unwrap();
-            let refused = Box::pin(connection.app.answer(local, &connection.caller)).await;
+            let refused = Box::pin(respond(&connection.app, &connection.caller, local)).await;
             assert_eq!(refused.status(), 400);
             assert_eq!(keys(connection).await.len(), MANY + 1);
         });

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::http::Uri;
+use bytes::Bytes;
 use steadfast_cli::api::duration;
-use steadfast_cli::api::key::percent_decode;
+use steadfast_cli::api::key::{from_key64, percent_decode};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 
@@ -14,61 +15,35 @@ use super::problem::ErrorCode;
 /// A parameter that some route knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Name {
-    /// Where a watch resumes.
     After,
-    /// What keys are ranked by.
     By,
-    /// Where a message is published.
     Channel,
     /// A list of channels to subscribe to.
     Channels,
-    /// What a read promises.
     Consistency,
-    /// Where a list goes on.
     Cursor,
-    /// Whether to say only what would be done.
     DryRun,
-    /// The number of a body's first line.
     FirstLine,
-    /// Whether keys that are there stay as they are.
     IfAbsent,
-    /// A key that a path cannot carry.
     Key64,
-    /// How long one who misses a key may take to fetch it.
     Lease,
-    /// How many keys a page has.
     Limit,
-    /// How old a stale answer may be.
     MaxStaleness,
-    /// How many mutations a stale answer must reflect.
     MinRevision,
-    /// What to do for one who misses a key.
     OnMiss,
     /// A list of patterns of channels.
     Patterns,
-    /// The version of the plan that an operator has seen.
     Plan,
-    /// What listed keys begin with.
     Prefix,
-    /// The same, as base64url.
     Prefix64,
-    /// Why an operator asks.
     Reason,
-    /// How old a value may be that cannot be renewed.
     StaleIfError,
-    /// How old a value may be while somebody renews it.
     StaleWhileRevalidate,
-    /// The first key of a list.
     Start,
-    /// The same, as base64url.
     Start64,
-    /// How long the request may take.
     Timeout,
-    /// The time to live.
     Ttl,
-    /// Whether a list has values.
     Values,
-    /// How long to wait for a change.
     Wait,
 }
 
@@ -138,6 +113,44 @@ impl<'a> Query<'a> {
         self.0.iter().filter(move |(other, _)| *other == name).map(|(_, value)| &**value)
     }
 
+    /// Reads bytes that are given as text or as base64url.
+    pub(super) fn bytes(&self, text: Name, base64: Name) -> Result<Option<Bytes>, Box<Problem>> {
+        let bytes = match (self.get(text), self.get(base64)) {
+            (None, None) => return Ok(None),
+            (Some(_), Some(_)) => return Err(contradictory("a string and its base64url form")),
+            (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
+            (None, Some(text)) => {
+                let bytes = from_key64(text.as_bytes()).map(Bytes::from);
+                bytes.ok_or_else(|| {
+                    ErrorCode::BadParameter
+                        .with_hint(format!("{text:?} is not base64url"), "prefix=cart/")
+                })?
+            }
+        };
+        if limits::KEY_BYTES_MAX < bytes.len() {
+            let detail = format!(
+                "it has {} bytes; keys have at most {}",
+                bytes.len(),
+                limits::KEY_BYTES_MAX
+            );
+            return Err(ErrorCode::BadParameter.with_hint(detail, "prefix=cart/"));
+        }
+        Ok(Some(bytes))
+    }
+
+    /// Reads a parameter that is true, or false as without it.
+    pub(super) fn flag(&self, name: Name) -> Result<bool, Box<Problem>> {
+        match self.get(name) {
+            None | Some("false") => Ok(false),
+            Some("true") => Ok(true),
+            Some(other) => {
+                let name = name.as_str();
+                let detail = format!("{name}={other} is neither true nor false");
+                Err(ErrorCode::BadParameter.with_hint(detail, format!("{name}=true")))
+            }
+        }
+    }
+
     /// Returns how long the request may take.
     pub(super) fn timeout(&self, default: Duration) -> Result<Duration, Box<Problem>> {
         let Some(text) = self.get(Name::Timeout) else { return Ok(default) };
@@ -150,6 +163,11 @@ impl<'a> Query<'a> {
         }
         Ok(timeout)
     }
+}
+
+pub(super) fn contradictory(what: &str) -> Box<Problem> {
+    let detail = format!("{what} contradict each other");
+    ErrorCode::RepeatedParameter.with_hint(detail, "send one of them")
 }
 
 /// Whether a parameter is there, as clients commonly write its name.

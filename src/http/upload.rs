@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::body::PolledFrame;
 use super::capacity::{Capacity, VALUES_MAX};
 use super::problem::ErrorCode;
-use super::routes::{self, Route};
+use super::route::{Payload, Route};
 use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
 
 /// Bytes of a body that are not counted.
@@ -72,10 +72,14 @@ impl Upload {
     /// route's maximum.
     pub(super) fn meter(body: &mut Body, route: &Route, capacity: &Capacity) -> Option<Self> {
         let (bytes_max, is_json) = match route.body {
+            Payload::Bytes => (limits::VALUE_BYTES_MAX as u64, false),
+            Payload::Json(_) => (REQUEST_BYTES_MAX, true),
             // An import is read piece by piece, and has a budget of its own.
-            routes::Body::None | routes::Body::Lines => return None,
-            routes::Body::Bytes => (limits::VALUE_BYTES_MAX as u64, false),
-            routes::Body::Json(_) => (REQUEST_BYTES_MAX, true),
+            Payload::Lines
+            | Payload::None
+            | Payload::Text
+            | Payload::Metrics
+            | Payload::Events(_) => return None,
         };
         let bytes = body.size_hint().upper().unwrap_or(bytes_max).min(bytes_max);
         if bytes <= if is_json { SMALL_VALUES.into() } else { SMALL_BYTES } {
@@ -195,11 +199,12 @@ mod tests {
 
     use super::*;
     use crate::http::body::read;
+    use crate::http::routes::ROUTES;
     use crate::memory::Memory;
 
     /// Reads a body as a route does. Returns what it holds, or the status that refuses it.
     async fn send(capacity: &Capacity, route: &str, mut body: Body) -> Result<Option<Upload>, u16> {
-        let route = routes::ROUTES.iter().find(|it| it.name == route).unwrap();
+        let route = ROUTES.iter().find(|it| it.name == route).unwrap();
         let upload = Upload::meter(&mut body, route, capacity);
         let read = read(body, 8 << 20, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await;
         let finished = upload.clone().map_or(Ok(()), Upload::finish);

@@ -30,10 +30,12 @@ use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::large::{Interrupted, LargeCollection, NextStep};
+use crate::http::app::{App, Caller};
 use crate::http::capacity::Capacity;
 use crate::http::kv;
 use crate::http::list::{self, Cursor};
 use crate::http::query::{Name, Query};
+use crate::http::response::Handled;
 use crate::items;
 use crate::listener::Draining;
 
@@ -84,18 +86,14 @@ struct Export {
 }
 
 /// Answers with a stream of lines.
-pub(super) async fn export(
-    node: &Node,
-    draining: Draining,
-    capacity: &Arc<Capacity>,
-    request: Request,
-) -> Result<Response, Box<Problem>> {
+pub(in crate::http) async fn export(app: &App, caller: &Caller, request: Request) -> Handled {
+    let App { node, capacity, .. } = app;
     let cluster = node.cluster().unwrap_or_default();
     let asked = parse(request.uri(), request.headers(), cluster)?;
     let at_ms = node.wall_ms();
     let mut export = Export {
         node: node.clone(),
-        draining,
+        draining: caller.stopping.clone(),
         capacity: Arc::clone(capacity),
         cluster,
         asked,
@@ -137,7 +135,7 @@ fn parse(uri: &Uri, headers: &HeaderMap, cluster: ClusterId) -> Result<Parameter
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     let consistency = kv::consistency(&query)?;
     list::require_forwarding(headers)?;
-    let prefix = list::bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
+    let prefix = query.bytes(Name::Prefix, Name::Prefix64)?.unwrap_or_default();
     let (keys, from) = match query.get(Name::Cursor) {
         None => (0, Bytes::new()),
         Some(text) => {

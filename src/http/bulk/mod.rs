@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::http::HeaderName;
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::header;
 
-use super::connection::Caller;
-use super::routes::Handled;
-use super::{App, problem};
+pub(super) use self::export::export;
+use super::app::{App, Caller};
+use super::problem;
+use super::response::Handled;
 
 mod export;
 mod import;
@@ -30,29 +30,14 @@ mod large;
 
 const IMPORT_LINES: HeaderName = HeaderName::from_static(header::IMPORT_LINES);
 
-/// Answers a request for an export.
-pub(super) fn export<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(export::export(&app.node, caller.stopping.clone(), &app.capacity, request))
-}
-
 /// Answers an import.
-pub(super) fn import<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let windows = Arc::clone(&app.capacity.import_windows);
-        let _running = app.node.begin_import();
-        let imported = import::import(&app.node, caller.stopping.clone(), windows, request).await;
-        Ok(imported.unwrap_or_else(|stopped| {
-            let mut response = problem::response(&stopped.problem);
-            response.headers_mut().insert(IMPORT_LINES, stopped.lines.into());
-            response
-        }))
-    })
+pub(super) async fn import(app: &App, caller: &Caller, request: Request) -> Handled {
+    let windows = Arc::clone(&app.capacity.import_windows);
+    let _running = app.node.begin_import();
+    let imported = import::import(&app.node, caller.stopping.clone(), windows, request).await;
+    Ok(imported.unwrap_or_else(|stopped| {
+        let mut response = problem::response(&stopped.problem);
+        response.headers_mut().insert(IMPORT_LINES, stopped.lines.into());
+        response
+    }))
 }

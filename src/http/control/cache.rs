@@ -3,7 +3,6 @@
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::cache::{CacheView, TopKey, TopKeys};
 use steadfast_cli::api::cluster::Eviction;
 use steadfast_cli::api::namespace::NamespaceStats;
@@ -14,12 +13,12 @@ use steadfast_raft::cluster::status::cache::Rank;
 use steadfast_raft::replica::namespaces::NamespaceCounts;
 use steadfast_state::entry::eviction::{NoPolicy, Policy};
 
-use super::{json, setting};
-use crate::http::connection::Caller;
+use super::setting;
+use crate::http::app::{App, Caller};
+use crate::http::auth;
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
-use crate::http::routes::Handled;
-use crate::http::{App, auth};
+use crate::http::response::{Handled, json};
 
 /// Default number of top keys.
 const KEYS_DEFAULT: usize = 20;
@@ -48,20 +47,14 @@ pub(in crate::http) fn show(app: &App) -> Handled {
 }
 
 /// Returns the largest or most used keys.
-pub(in crate::http) fn keys<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let (rank, count) = parse(request.uri())?;
-        let top = app.node.top_keys(rank, count).await;
-        let key = |it: &steadfast_raft::cluster::status::cache::TopKey| {
-            let (key, key64) = text_or_base64(it.key.as_bytes());
-            TopKey { key, key64, bytes: it.bytes, uses: it.uses }
-        };
-        Ok(json(StatusCode::OK, &TopKeys { keys: top.iter().map(key).collect() }))
-    })
+pub(in crate::http) async fn keys(app: &App, _: &Caller, request: Request) -> Handled {
+    let (rank, count) = parse(request.uri())?;
+    let top = app.node.top_keys(rank, count).await;
+    let key = |it: &steadfast_raft::cluster::status::cache::TopKey| {
+        let (key, key64) = text_or_base64(it.key.as_bytes());
+        TopKey { key, key64, bytes: it.bytes, uses: it.uses }
+    };
+    Ok(json(StatusCode::OK, &TopKeys { keys: top.iter().map(key).collect() }))
 }
 
 fn parse(uri: &Uri) -> Result<(Rank, usize), Box<Problem>> {
@@ -90,18 +83,12 @@ pub(in crate::http) fn show_eviction(app: &App) -> Handled {
 }
 
 /// Changes the policy.
-pub(in crate::http) fn set_eviction<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let (asked, deadline): (Eviction, _) = setting::read(app, request, EXAMPLE).await?;
-        let policy = parse_policy(&asked.policy)?;
-        let set = app.node.set_eviction(policy, deadline).await;
-        set.map_err(|error| request_error(&error, RequestKind::Write, &app.node.status()))?;
-        Ok(auth::audited(policy_response(policy), policy.to_string()))
-    })
+pub(in crate::http) async fn set_eviction(app: &App, _: &Caller, request: Request) -> Handled {
+    let (asked, deadline): (Eviction, _) = setting::read(app, request, EXAMPLE).await?;
+    let policy = parse_policy(&asked.policy)?;
+    let set = app.node.set_eviction(policy, deadline).await;
+    set.map_err(|error| request_error(&error, RequestKind::Write, &app.node.status()))?;
+    Ok(auth::audited(policy_response(policy), policy.to_string()))
 }
 
 fn parse_policy(name: &str) -> Result<Policy, Box<Problem>> {

@@ -1,34 +1,50 @@
-//! Parses the request that bootstraps a cluster.
+//! The request that bootstraps a cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::http::HeaderMap;
+use axum::extract::Request;
+use axum::http::StatusCode;
 use steadfast_cli::api::cluster::InitRequest as Wire;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::InitRequest;
 use steadfast_raft::sys::net::Address;
+use tokio::time::Instant;
 
-use crate::http::body;
-use crate::http::problem::ErrorCode;
+use super::view;
+use crate::http::app::{App, Caller};
+use crate::http::problem::{ErrorCode, init_error};
+use crate::http::query::{Name, Query};
+use crate::http::response::{Handled, json};
+use crate::http::{auth, body};
 
 /// Longest body: a hundred long addresses.
 pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 /// Default bootstrap timeout: it dials every node.
-pub(super) const TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;
+const TIMEOUT_DEFAULT: Duration = limits::TIMEOUT_MAX;
 
 const NAME_EACH: &str = "list each node's peer address once: --node a:7401 --node b:7401 --node \
                          c:7401, or {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]}";
 const EXAMPLE: &str = "send {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]} as application/json";
 
-/// Rejects a body not declared as JSON.
-pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Box<Problem>> {
-    body::check_json(headers, EXAMPLE)
+/// Bootstraps a cluster.
+pub(in crate::http) async fn bootstrap(app: &App, _: &Caller, request: Request) -> Handled {
+    let started = Instant::now();
+    let (head, body) = request.into_parts();
+    auth::check_origin(&head.headers)?;
+    body::check_json(&head.headers, EXAMPLE)?;
+    let query = Query::parse(&head.uri, &[Name::Timeout])?;
+    let deadline = started + query.timeout(TIMEOUT_DEFAULT)?;
+    body::check_length(&head.headers, BODY_BYTES_MAX)?;
+    let asked = parse(&body::read(body, BODY_BYTES_MAX, deadline).await?)?;
+    let answer = app.node.init(asked, deadline).await.map_err(|error| init_error(&error))?;
+    let status = if answer.founded { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(json(status, &view::of_init(&answer)))
 }
 
 /// Reads the body.
-pub(super) fn parse(bytes: &[u8]) -> Result<InitRequest, Box<Problem>> {
+fn parse(bytes: &[u8]) -> Result<InitRequest, Box<Problem>> {
     let wire: Wire = body::parse_json(bytes, EXAMPLE)?;
     let refuse = |detail: String| ErrorCode::BadInit.with_hint(detail, NAME_EACH);
     if wire.nodes.is_empty() || limits::NODES_MAX < wire.nodes.len() {
@@ -51,7 +67,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<InitRequest, Box<Problem>> {
 }
 
 /// Returns whether `text` is a host and a port that can be dialled.
-pub(in crate::http) fn is_address(text: &str) -> bool {
+pub(super) fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let ip = bare.unwrap_or(host).parse::<std::net::IpAddr>().ok();
@@ -69,6 +85,7 @@ pub(in crate::http) fn is_address(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::HeaderMap;
     use axum::http::header::CONTENT_TYPE;
 
     use super::*;
@@ -141,7 +158,7 @@ mod tests {
         let check = |media: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             media.map(|media| headers.insert(CONTENT_TYPE, media.parse().expect("a media type")));
-            check_type(&headers).map_err(|problem| problem.status)
+            body::check_json(&headers, EXAMPLE).map_err(|problem| problem.status)
         };
         assert_eq!(check(Some("application/json")), Ok(()));
         assert_eq!(check(Some("Application/JSON; charset=utf-8")), Ok(()));

@@ -14,7 +14,6 @@ use axum::extract::Request;
 use axum::http::header::LOCATION;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::membership::{
     Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan,
     PlannedChange, REASON_BYTES_MAX, State, Unsafe,
@@ -30,13 +29,12 @@ use steadfast_raft::sys::net::Address;
 use steadfast_state::entry::membership::Request as Requested;
 use tokio::time::Instant;
 
-use super::{init, json, no_parameters};
-use crate::http::connection::Caller;
-use crate::http::list::{bad_parameter, flag};
+use super::init;
+use crate::http::app::{App, Caller};
 use crate::http::problem::{ErrorCode, extended, no_cluster};
 use crate::http::query::{Name, Query};
-use crate::http::routes::Handled;
-use crate::http::{App, auth, body};
+use crate::http::response::{Handled, json};
+use crate::http::{auth, body};
 
 /// Longest body: an address, a number and their names.
 const BODY_BYTES_MAX: usize = 4 << 10;
@@ -57,60 +55,6 @@ struct ChangeOptions {
     deadline: Instant,
 }
 
-/// Adds a node, optionally replacing another.
-pub(in crate::http) fn join<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(add_node(app, caller, request))
-}
-
-/// Removes a node.
-pub(in crate::http) fn remove<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(change(app, caller, request, |node| ChangeRequest::Remove { node }))
-}
-
-/// Drains a node of leadership.
-pub(in crate::http) fn drain<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(change(app, caller, request, |node| ChangeRequest::Drain { node }))
-}
-
-/// Undrains a node.
-pub(in crate::http) fn undrain<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(change(app, caller, request, |node| ChangeRequest::Undrain { node }))
-}
-
-/// Pauses rebalancing.
-pub(in crate::http) fn pause<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(change_all(app, caller, request, ChangeRequest::Pause))
-}
-
-/// Resumes rebalancing.
-pub(in crate::http) fn resume<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(change_all(app, caller, request, ChangeRequest::Resume))
-}
-
 /// Lists recent operations.
 pub(in crate::http) fn operations(app: &App) -> Handled {
     require_member(&app.node)?;
@@ -119,21 +63,15 @@ pub(in crate::http) fn operations(app: &App) -> Handled {
 }
 
 /// Shows how far an operation has come.
-pub(in crate::http) fn operation<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        no_parameters(request.uri())?;
-        require_member(&app.node)?;
-        let id = request.uri().path().rsplit('/').next().unwrap_or_default();
-        let known = number(id).and_then(|id| app.node.progress(OperationId(id)));
-        let known = known.ok_or_else(|| {
-            ErrorCode::NoSuchOperation.with_detail(format!("this node knows of no operation {id}"))
-        })?;
-        Ok(json(StatusCode::OK, &of_operation(&known)))
-    })
+pub(in crate::http) fn operation(app: &App, _: &Caller, request: &Request) -> Handled {
+    Query::parse(request.uri(), &[])?;
+    require_member(&app.node)?;
+    let id = request.uri().path().rsplit('/').next().unwrap_or_default();
+    let known = number(id).and_then(|id| app.node.progress(OperationId(id)));
+    let known = known.ok_or_else(|| {
+        ErrorCode::NoSuchOperation.with_detail(format!("this node knows of no operation {id}"))
+    })?;
+    Ok(json(StatusCode::OK, &of_operation(&known)))
 }
 
 /// Fails on a node outside any cluster, so that the client tries the next one.
@@ -141,7 +79,8 @@ fn require_member(node: &Node) -> Result<(), Box<Problem>> {
     node.status().member.map(drop).ok_or_else(no_cluster)
 }
 
-async fn add_node(app: &App, caller: &Caller, request: Request) -> Handled {
+/// Adds a node, optionally replacing another.
+pub(in crate::http) async fn add_node(app: &App, caller: &Caller, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
@@ -154,7 +93,7 @@ async fn add_node(app: &App, caller: &Caller, request: Request) -> Handled {
 }
 
 /// Applies a change to the node named in the path.
-async fn change(
+pub(in crate::http) async fn change_node(
     app: &App,
     caller: &Caller,
     request: Request,
@@ -162,11 +101,16 @@ async fn change(
 ) -> Handled {
     auth::check_origin(request.headers())?;
     let named = node_in(request.uri().path())?;
-    change_all(app, caller, request, asked(named)).await
+    change_cluster(app, caller, request, asked(named)).await
 }
 
 /// Applies a cluster-wide change, which has no body.
-async fn change_all(app: &App, caller: &Caller, request: Request, asked: ChangeRequest) -> Handled {
+pub(in crate::http) async fn change_cluster(
+    app: &App,
+    caller: &Caller,
+    request: Request,
+    asked: ChangeRequest,
+) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
@@ -209,11 +153,12 @@ impl ChangeOptions {
         let planned = query.get(Name::Plan).map(|text| {
             number(text).map(Epoch).ok_or_else(|| {
                 let detail = format!("plan={text} is not a plan version");
-                bad_parameter(detail, "plan=41: the `version` returned by dry_run=true")
+                ErrorCode::BadParameter
+                    .with_hint(detail, "plan=41: the `version` returned by dry_run=true")
             })
         });
         Ok(Self {
-            dry_run: flag(&query, Name::DryRun)?,
+            dry_run: query.flag(Name::DryRun)?,
             planned: planned.transpose()?,
             by: requester(sender, reason(&query)?),
             deadline: started + query.timeout(limits::CHANGE_TIMEOUT_DEFAULT)?,
@@ -224,7 +169,7 @@ impl ChangeOptions {
 /// Returns the operator's reason. It is shown on terminals, so control characters are rejected.
 fn reason<'a>(query: &'a Query<'_>) -> Result<&'a str, Box<Problem>> {
     let reason = query.get(Name::Reason).unwrap_or_default();
-    let refuse = |detail: String| bad_parameter(detail, "reason=new%20disk");
+    let refuse = |detail: String| ErrorCode::BadParameter.with_hint(detail, "reason=new%20disk");
     if REASON_BYTES_MAX < reason.len() {
         let bytes = reason.len();
         return Err(refuse(format!(

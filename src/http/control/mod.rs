@@ -5,73 +5,55 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::ALLOW;
-use axum::http::{StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
-use futures_util::future::BoxFuture;
-use serde::Serialize;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
 use steadfast_cli::api::cluster::Version;
 use steadfast_cli::api::limits::Limits;
-use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::{many, txn};
 use steadfast_codec::limits;
-use steadfast_codec::types::ShardId;
 use steadfast_raft::node::Settings;
-use steadfast_raft::service::Node;
-use tokio::time::Instant;
 
-use super::connection::Caller;
+use super::app::{App, Caller};
+use super::head;
 use super::metrics::{Format, ProcessGauges};
-use super::problem::{ErrorCode, init_error, response};
-use super::query::{Name, Query};
-use super::routes::{self, Handled};
-use super::{App, auth, body, head, text};
+use super::problem::{self, ErrorCode};
+use super::query::Query;
+use super::response::{Handled, json};
 use crate::listener::WRITE_TIMEOUT;
 use crate::tls::Tls;
 
 pub(super) mod cache;
-mod init;
+pub(super) mod init;
 pub(super) mod membership;
 pub(super) mod namespaces;
 mod setting;
-mod shards;
+pub(super) mod shards;
 pub(super) mod users;
 mod view;
 
 /// Liveness probe. It checks nothing else, because a restart would not restore a quorum.
 pub(super) fn livez(_: &App) -> Handled {
-    Ok(probed("/livez", text("alive\n")))
+    Ok("alive\n".into_response())
 }
 
 /// Readiness probe.
 pub(super) fn readyz(app: &App) -> Handled {
-    let ready = app
-        .node
-        .unready()
-        .map_or_else(|| text("ready\n"), |why| response(&ErrorCode::NotReady.with_detail(why)));
-    Ok(probed("/readyz", ready))
+    let Some(why) = app.node.unready() else { return Ok("ready\n".into_response()) };
+    // Rendered here, so that it gets a probe's `Allow` header too.
+    Ok(problem::response(&ErrorCode::NotReady.with_detail(why)))
 }
 
-/// Answers a probe. Load balancers treat any error as down, so OPTIONS succeeds too.
-fn probed(path: &str, mut response: Response) -> Response {
-    response.headers_mut().insert(ALLOW, routes::allowed(path));
-    response
-}
-
-pub(super) fn metrics<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        no_parameters(request.uri())?;
-        let format = Format::asked(request.headers());
-        let certificate_s = app.tls.as_ref().map(Tls::seconds_left);
-        let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_parts());
-        memory_parts.push(("requests", memory.requests_bytes()));
-        let holdings =
-            ProcessGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
-        let body = app.metrics.expose(&app.node.metrics(), &holdings, format);
-        Ok(([("content-type", format.content_type())], body).into_response())
-    })
+pub(super) fn metrics(app: &App, _: &Caller, request: &Request) -> Handled {
+    Query::parse(request.uri(), &[])?;
+    let format = Format::asked(request.headers());
+    let certificate_s = app.tls.as_ref().map(Tls::seconds_left);
+    let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_parts());
+    memory_parts.push(("requests", memory.requests_bytes()));
+    let holdings =
+        ProcessGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
+    let body = app.metrics.expose(&app.node.metrics(), &holdings, format);
+    Ok(([("content-type", format.content_type())], body).into_response())
 }
 
 pub(super) fn version(_: &App) -> Handled {
@@ -79,9 +61,8 @@ pub(super) fn version(_: &App) -> Handled {
     Ok(json(StatusCode::OK, &version))
 }
 
-pub(super) fn openapi(_: &App) -> Handled {
-    let body = Body::from(super::openapi::document());
-    Ok(([("content-type", "application/json")], body).into_response())
+pub(super) fn openapi(app: &App) -> Handled {
+    Ok(([("content-type", "application/json")], (app.openapi)()).into_response())
 }
 
 pub(super) fn limits(app: &App) -> Handled {
@@ -101,82 +82,13 @@ pub(super) fn cluster(app: &App) -> Handled {
     Ok(json(StatusCode::OK, &view))
 }
 
-pub(super) fn nodes(app: &App) -> Handled {
+pub(super) fn list_nodes(app: &App) -> Handled {
     let node = &app.node;
     Ok(json(StatusCode::OK, &view::of_nodes(&node.status(), &node.facts(), &node.conditions())))
 }
 
-pub(super) fn shards(app: &App) -> Handled {
+pub(super) fn list_shards(app: &App) -> Handled {
     Ok(json(StatusCode::OK, &view::of_shards(&app.node.status(), &app.node.shards())))
-}
-
-/// Returns the local replica's state hash, for comparing replicas.
-pub(super) fn hash<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        no_parameters(request.uri())?;
-        let shard = shard_in(request.uri().path())?;
-        let hash = app.node.hash(shard).await.ok_or_else(|| {
-            ErrorCode::NoSuchShard
-                .with_detail(format!("this node has no replica of shard {}", shard.0))
-        })?;
-        Ok(json(StatusCode::OK, &view::of_hash(hash)))
-    })
-}
-
-pub(super) fn transfer_leader<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(shards::transfer_leader(&app.node, request))
-}
-
-pub(super) fn snapshot<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(shards::snapshot(&app.node, request))
-}
-
-pub(super) fn init<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(bootstrap(&app.node, request))
-}
-
-/// Bootstraps a cluster.
-async fn bootstrap(node: &Node, request: Request) -> Handled {
-    let started = Instant::now();
-    let (head, body) = request.into_parts();
-    auth::check_origin(&head.headers)?;
-    init::check_type(&head.headers)?;
-    let query = Query::parse(&head.uri, &[Name::Timeout])?;
-    let deadline = started + query.timeout(init::TIMEOUT_DEFAULT)?;
-    body::check_length(&head.headers, init::BODY_BYTES_MAX)?;
-    let asked = init::parse(&body::read(body, init::BODY_BYTES_MAX, deadline).await?)?;
-    let answer = node.init(asked, deadline).await.map_err(|error| init_error(&error))?;
-    let status = if answer.founded { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(json(status, &view::of_init(&answer)))
-}
-
-/// Returns the shard that `/v1/shards/{id}/...` names.
-fn shard_in(path: &str) -> Result<ShardId, Box<Problem>> {
-    let id = path.split('/').nth(3).unwrap_or("");
-    let number = id.parse().ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()));
-    number
-        .map(ShardId)
-        .ok_or_else(|| ErrorCode::NoSuchShard.with_detail(format!("{id:?} is not a shard ID")))
-}
-
-fn no_parameters(uri: &Uri) -> Result<(), Box<Problem>> {
-    Query::parse(uri, &[]).map(drop)
-}
-
-pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    let mut body = serde_json::to_vec(value).expect("the wire types have only strings and numbers");
-    // The buffer may wait for a slow reader, so release its spare capacity.
-    body.shrink_to_fit();
-    let headers = [("content-type", "application/json"), ("cache-control", "no-store")];
-    (status, headers, Body::from(body)).into_response()
 }
 
 /// Returns the limits, including the configurable ones.

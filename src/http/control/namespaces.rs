@@ -3,7 +3,6 @@
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::namespace::{NamespaceRequest, NamespaceView, NamespacesView};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
@@ -11,14 +10,14 @@ use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::eviction::NoPolicy;
 use steadfast_state::entry::namespace::{Namespace, NamespaceError, Namespaces};
 
+use super::setting;
 use super::users::names;
-use super::{json, setting};
 use crate::config::Size;
+use crate::http::app::{App, Caller};
 use crate::http::auth::audited;
-use crate::http::connection::Caller;
+use crate::http::kv;
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
-use crate::http::routes::Handled;
-use crate::http::{App, kv};
+use crate::http::response::{Handled, json};
 
 const EXAMPLE: &str =
     "send {\"prefix\": \"page:\", \"quota\": \"1GiB\", \"policy\": \"lru\"} as application/json";
@@ -31,31 +30,19 @@ pub(in crate::http) fn show(app: &App) -> Handled {
 }
 
 /// Creates or replaces a namespace.
-pub(in crate::http) fn set<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let [name, _] = names(&request);
-        let (asked, deadline) = setting::read(app, request, EXAMPLE).await?;
-        let namespace = parse(name, &asked)?;
-        let edited = app.node.edit_namespaces(|all| all.set(namespace.clone()), deadline).await;
-        Ok(audited(outcome(app, edited)?, serde_json::json!(asked).to_string()))
-    })
+pub(in crate::http) async fn set(app: &App, _: &Caller, request: Request) -> Handled {
+    let [name, _] = names(&request);
+    let (asked, deadline) = setting::read(app, request, EXAMPLE).await?;
+    let namespace = parse(name, &asked)?;
+    let edited = app.node.edit_namespaces(|all| all.set(namespace.clone()), deadline).await;
+    Ok(audited(outcome(app, edited)?, serde_json::json!(asked).to_string()))
 }
 
 /// Deletes a namespace.
-pub(in crate::http) fn delete<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let [name, _] = names(&request);
-        let deadline = setting::begin(app, request.uri(), request.headers())?;
-        outcome(app, app.node.edit_namespaces(|all| all.delete(&name), deadline).await)
-    })
+pub(in crate::http) async fn delete(app: &App, _: &Caller, request: Request) -> Handled {
+    let [name, _] = names(&request);
+    let deadline = setting::begin(app, request.uri(), request.headers())?;
+    outcome(app, app.node.edit_namespaces(|all| all.delete(&name), deadline).await)
 }
 
 fn parse(name: String, asked: &NamespaceRequest) -> Result<Namespace, Box<Problem>> {

@@ -7,9 +7,10 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use tokio::time::Instant;
 
+use crate::http::app::App;
 use crate::http::problem::no_cluster;
 use crate::http::query::{Name, Query};
-use crate::http::{App, auth, body};
+use crate::http::{auth, body};
 
 /// Longest body.
 const BODY_BYTES_MAX: usize = 64 << 10;

@@ -1,22 +1,22 @@
-//! Operations on one shard: leadership transfer and snapshots.
+//! Operations on one shard: leadership transfer, snapshots and state hashes.
 
 use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::response::Response;
 use steadfast_cli::api::cluster::{SnapshotAnswer, TransferAnswer, TransferRequest};
 use steadfast_cli::api::problem::{Problem, Retry};
 use steadfast_codec::limits;
-use steadfast_codec::types::NodeId;
+use steadfast_codec::types::{NodeId, ShardId};
 use steadfast_raft::node::leaders::transfer::{Refusal, TransferError};
 use steadfast_raft::node::replicas::snapshot::SnapshotFailure;
-use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
-use super::{json, shard_in};
+use super::view;
+use crate::http::app::{App, Caller};
 use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{Name, Query};
+use crate::http::response::{Handled, json};
 use crate::http::{auth, body};
 
 /// Longest body: a number and its name.
@@ -30,11 +30,8 @@ const TRANSFER_EXAMPLE: &str = "send {\"to\": 2} as application/json";
 const SNAPSHOT_EXAMPLE: &str = "send no body, or {} as application/json";
 
 /// Transfers a shard's leadership.
-pub(super) async fn transfer_leader(
-    node: &Node,
-    request: Request,
-) -> Result<Response, Box<Problem>> {
-    let started = Instant::now();
+pub(in crate::http) async fn transfer(app: &App, _: &Caller, request: Request) -> Handled {
+    let (node, started) = (&app.node, Instant::now());
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
     body::check_json(&head.headers, TRANSFER_EXAMPLE)?;
@@ -48,8 +45,8 @@ pub(super) async fn transfer_leader(
 }
 
 /// Takes a snapshot of the replica here.
-pub(super) async fn snapshot(node: &Node, request: Request) -> Result<Response, Box<Problem>> {
-    let started = Instant::now();
+pub(in crate::http) async fn snapshot(app: &App, _: &Caller, request: Request) -> Handled {
+    let (node, started) = (&app.node, Instant::now());
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
     let shard = shard_in(head.uri.path())?;
@@ -60,6 +57,25 @@ pub(super) async fn snapshot(node: &Node, request: Request) -> Result<Response, 
     let here = node.status().member.map_or(NodeId::default(), |(_, node)| node);
     let answer = SnapshotAnswer { shard: shard.0, node: here.0, index: covered.index };
     Ok(json(StatusCode::OK, &answer))
+}
+
+/// Returns the local replica's state hash, for comparing replicas.
+pub(in crate::http) async fn hash(app: &App, _: &Caller, request: Request) -> Handled {
+    Query::parse(request.uri(), &[])?;
+    let shard = shard_in(request.uri().path())?;
+    let hash = app.node.hash(shard).await.ok_or_else(|| {
+        ErrorCode::NoSuchShard.with_detail(format!("this node has no replica of shard {}", shard.0))
+    })?;
+    Ok(json(StatusCode::OK, &view::of_hash(hash)))
+}
+
+/// Returns the shard that `/v1/shards/{id}/...` names.
+fn shard_in(path: &str) -> Result<ShardId, Box<Problem>> {
+    let id = path.split('/').nth(3).unwrap_or("");
+    let number = id.parse().ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()));
+    number
+        .map(ShardId)
+        .ok_or_else(|| ErrorCode::NoSuchShard.with_detail(format!("{id:?} is not a shard ID")))
 }
 
 fn parse_transfer(bytes: &[u8]) -> Result<NodeId, Box<Problem>> {
@@ -116,7 +132,6 @@ fn snapshot_error(error: &SnapshotFailure) -> Box<Problem> {
 #[cfg(test)]
 mod tests {
     use steadfast_cli::api::problem::Outcome;
-    use steadfast_codec::types::ShardId;
 
     use super::*;
 

@@ -2,7 +2,6 @@
 
 use axum::extract::Request;
 use axum::http::StatusCode;
-use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::users::{
@@ -12,14 +11,14 @@ use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::access::{Grant, User, UserToken, Users};
 use tokio::time::Instant;
 
-use super::{json, setting};
+use super::setting;
 use crate::access::edit::{self, Edit, EditError, UserEdit};
 use crate::access::secret;
+use crate::http::app::{App, Caller};
 use crate::http::auth::audited;
-use crate::http::connection::Caller;
+use crate::http::kv;
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
-use crate::http::routes::Handled;
-use crate::http::{App, kv};
+use crate::http::response::{Handled, json};
 use crate::resp::command_rule;
 
 const ROLE_EXAMPLE: &str =
@@ -37,94 +36,65 @@ pub(in crate::http) fn show(app: &App) -> Handled {
 }
 
 /// Creates or replaces a role.
-pub(in crate::http) fn set_role<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let [name, _] = names(&request);
-        let (asked, deadline): (RoleRequest, _) = setting::read(app, request, ROLE_EXAMPLE).await?;
-        let grant = grant(&asked).map_err(|error| problem(app, &error))?;
-        let detail = grant_view(&grant).to_string();
-        change(app, &Edit::SetRole(&name, grant), deadline).await.map(|it| audited(it, detail))
-    })
+pub(in crate::http) async fn set_role(app: &App, _: &Caller, request: Request) -> Handled {
+    let [name, _] = names(&request);
+    let (asked, deadline): (RoleRequest, _) = setting::read(app, request, ROLE_EXAMPLE).await?;
+    let grant = grant(&asked).map_err(|error| problem(app, &error))?;
+    let detail = grant_view(&grant).to_string();
+    change(app, &Edit::SetRole(&name, grant), deadline).await.map(|it| audited(it, detail))
 }
 
 /// Creates or changes a user.
-pub(in crate::http) fn set_user<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let [name, _] = names(&request);
-        let read = setting::read(app, request, USER_EXAMPLE).await.map_err(|mut problem| {
-            if problem.code == ErrorCode::BadJson.spec().name {
-                // The parser's message may quote the password.
-                "it takes up to three fields: roles (a list), password (a string) and enabled"
-                    .clone_into(&mut problem.detail);
-            }
-            problem
-        });
-        let (UserRequest { roles, password, enabled }, deadline) = read?;
-        let detail = [
-            roles.as_ref().map(|roles| format!("roles {}", roles.join(" "))),
-            password.as_ref().map(|_| "password".to_owned()),
-            enabled.map(|enabled| format!("enabled {enabled}")),
-        ];
-        let detail = detail.into_iter().flatten().collect::<Vec<_>>().join("; ");
-        let mut edits = Vec::from_iter(enabled.map(UserEdit::Enable));
-        edits.extend(roles.map(|roles| UserEdit::Roles(roles.into_iter().collect())));
-        if let Some(password) = password {
-            edits.extend([UserEdit::ClearPasswords, UserEdit::AddPassword(password.into())]);
+pub(in crate::http) async fn set_user(app: &App, _: &Caller, request: Request) -> Handled {
+    let [name, _] = names(&request);
+    let read = setting::read(app, request, USER_EXAMPLE).await.map_err(|mut problem| {
+        if problem.code == ErrorCode::BadJson.spec().name {
+            // The parser's message may quote the password.
+            "it takes up to three fields: roles (a list), password (a string) and enabled"
+                .clone_into(&mut problem.detail);
         }
-        let edit = Edit::SetUser { name: &name, starts_enabled: true, edits };
-        change(app, &edit, deadline).await.map(|it| audited(it, detail))
-    })
+        problem
+    });
+    let (UserRequest { roles, password, enabled }, deadline) = read?;
+    let detail = [
+        roles.as_ref().map(|roles| format!("roles {}", roles.join(" "))),
+        password.as_ref().map(|_| "password".to_owned()),
+        enabled.map(|enabled| format!("enabled {enabled}")),
+    ];
+    let detail = detail.into_iter().flatten().collect::<Vec<_>>().join("; ");
+    let mut edits = Vec::from_iter(enabled.map(UserEdit::Enable));
+    edits.extend(roles.map(|roles| UserEdit::Roles(roles.into_iter().collect())));
+    if let Some(password) = password {
+        edits.extend([UserEdit::ClearPasswords, UserEdit::AddPassword(password.into())]);
+    }
+    let edit = Edit::SetUser { name: &name, starts_enabled: true, edits };
+    change(app, &edit, deadline).await.map(|it| audited(it, detail))
 }
 
 /// Makes a token, and shows it this once.
-pub(in crate::http) fn create_token<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let [user, name] = names(&request);
-        let (asked, deadline): (TokenRequest, _) =
-            setting::read(app, request, TOKEN_EXAMPLE).await?;
-        let detail = serde_json::json!(asked).to_string();
-        let ms = |text: Option<String>| text.map(|it| kv::ttl(&it).map(|ttl| ttl.0)).transpose();
-        let expires_at_ms = ms(asked.ttl)?.map(|ttl_ms| app.node.wall_ms() + ttl_ms);
-        let secret = secret::new_token();
-        let token = UserToken { name, hash: secret::hash_token(secret.as_bytes()), expires_at_ms };
-        change(
-            app,
-            &Edit::AddToken { user: &user, token, overlap_ms: ms(asked.overlap)? },
-            deadline,
-        )
+pub(in crate::http) async fn create_token(app: &App, _: &Caller, request: Request) -> Handled {
+    let [user, name] = names(&request);
+    let (asked, deadline): (TokenRequest, _) = setting::read(app, request, TOKEN_EXAMPLE).await?;
+    let detail = serde_json::json!(asked).to_string();
+    let ms = |text: Option<String>| text.map(|it| kv::ttl(&it).map(|ttl| ttl.0)).transpose();
+    let expires_at_ms = ms(asked.ttl)?.map(|ttl_ms| app.node.wall_ms() + ttl_ms);
+    let secret = secret::new_token();
+    let token = UserToken { name, hash: secret::hash_token(secret.as_bytes()), expires_at_ms };
+    change(app, &Edit::AddToken { user: &user, token, overlap_ms: ms(asked.overlap)? }, deadline)
         .await?;
-        Ok(audited(json(StatusCode::CREATED, &NewToken { token: secret }), detail))
-    })
+    Ok(audited(json(StatusCode::CREATED, &NewToken { token: secret }), detail))
 }
 
 /// Deletes the role, user or token that the path names.
-pub(in crate::http) fn delete<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(async move {
-        let [name, token] = names(&request);
-        let deadline = setting::begin(app, request.uri(), request.headers())?;
-        let edit = match () {
-            () if request.uri().path().starts_with("/v1/roles/") => Edit::DeleteRole(&name),
-            () if token.is_empty() => Edit::DeleteUser(&name),
-            () => Edit::RevokeToken { user: &name, token: &token },
-        };
-        change(app, &edit, deadline).await
-    })
+pub(in crate::http) async fn delete(app: &App, _: &Caller, request: Request) -> Handled {
+    let [name, token] = names(&request);
+    let deadline = setting::begin(app, request.uri(), request.headers())?;
+    let edit = match () {
+        () if request.uri().path().starts_with("/v1/roles/") => Edit::DeleteRole(&name),
+        () if token.is_empty() => Edit::DeleteUser(&name),
+        () => Edit::RevokeToken { user: &name, token: &token },
+    };
+    change(app, &edit, deadline).await
 }
 
 /// Returns the names in `/v1/users/NAME/tokens/NAME`, as far as the path goes.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind, PublishAnswer};
 use steadfast_cli::api::key::to_key64;
 use steadfast_cli::api::ops::text_or_base64;
@@ -22,50 +21,37 @@ use steadfast_state::permissions::{Denied, Permission};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::{EventStream, Framing, Source};
-use crate::http::connection::Caller;
-use crate::http::list::bad_parameter;
+use super::stream::{EventStream, Framing, Source};
+use crate::http::app::{App, Caller};
 use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{Name, Query};
-use crate::http::routes::Handled;
-use crate::http::{App, auth, body, control};
+use crate::http::response::{Handled, json};
+use crate::http::{auth, body};
 
 /// Sends a message.
-pub(in crate::http) fn publish<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
+pub(in crate::http) async fn publish(app: &App, _: &Caller, request: Request) -> Handled {
     let (head, body) = request.into_parts();
-    Box::pin(async move {
-        auth::check_origin(&head.headers)?;
-        let query = Query::parse(&head.uri, &[Name::Channel, Name::Timeout])?;
-        let deadline = Instant::now() + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-        let refuse = |detail| bad_parameter(detail, "POST /v1/publish?channel=news");
-        let channel = query.get(Name::Channel).ok_or_else(|| refuse("no channel given".into()))?;
-        body::check_length(&head.headers, limits::VALUE_BYTES_MAX)?;
-        app.node.cluster().ok_or_else(no_cluster)?;
-        let message = body::read(body, limits::VALUE_BYTES_MAX, deadline).await?;
-        permit(&app.node, &Permission::PUBLISH, channel.as_bytes())?;
-        let published = app.node.publish(Interest::Channel, channel.as_bytes(), &message).await;
-        let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;
-        Ok(control::json(StatusCode::OK, &PublishAnswer { local_subscribers }))
-    })
+    auth::check_origin(&head.headers)?;
+    let query = Query::parse(&head.uri, &[Name::Channel, Name::Timeout])?;
+    let deadline = Instant::now() + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
+    let refuse =
+        |detail| ErrorCode::BadParameter.with_hint(detail, "POST /v1/publish?channel=news");
+    let channel = query.get(Name::Channel).ok_or_else(|| refuse("no channel given".into()))?;
+    body::check_length(&head.headers, limits::VALUE_BYTES_MAX)?;
+    app.node.cluster().ok_or_else(no_cluster)?;
+    let message = body::read(body, limits::VALUE_BYTES_MAX, deadline).await?;
+    permit(&app.node, &Permission::PUBLISH, channel.as_bytes())?;
+    let published = app.node.publish(Interest::Channel, channel.as_bytes(), &message).await;
+    let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;
+    Ok(json(StatusCode::OK, &PublishAnswer { local_subscribers }))
 }
 
 /// Streams messages.
-pub(in crate::http) fn subscribe<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    let (head, _body) = request.into_parts();
-    Box::pin(async move {
-        let query = Query::parse(&head.uri, &[Name::Channels, Name::Patterns])?;
-        let stream = EventStream::admit(&head.headers, &caller.draining)?;
-        let subscription = Subscription::open(&app.node, &query, stream.framing)?;
-        Ok(stream.respond(subscription.notice(ChannelEventKind::Subscribed, None), subscription))
-    })
+pub(in crate::http) fn subscribe(app: &App, caller: &Caller, request: &Request) -> Handled {
+    let query = Query::parse(request.uri(), &[Name::Channels, Name::Patterns])?;
+    let stream = EventStream::admit(request.headers(), &caller.draining)?;
+    let subscription = Subscription::open(&app.node, &query, stream.framing)?;
+    Ok(stream.respond(subscription.notice(ChannelEventKind::Subscribed, None), subscription))
 }
 
 fn permit(node: &Node, permission: &Permission, channel: &[u8]) -> Result<(), Box<Problem>> {
@@ -92,8 +78,10 @@ struct Payload {
 
 impl Subscription {
     fn open(node: &Node, query: &Query<'_>, framing: Framing) -> Result<Self, Box<Problem>> {
-        let refuse =
-            |detail| bad_parameter(detail, "GET /v1/subscribe?channel=news&pattern=chat.*");
+        let refuse = |detail| {
+            ErrorCode::BadParameter
+                .with_hint(detail, "GET /v1/subscribe?channel=news&pattern=chat.*")
+        };
         if query.get(Name::Channels).or(query.get(Name::Patterns)).is_none() {
             return Err(refuse("no channel or pattern given".to_owned()));
         }

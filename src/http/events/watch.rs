@@ -2,7 +2,6 @@
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, Uri};
-use futures_util::future::BoxFuture;
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
@@ -14,12 +13,11 @@ use steadfast_raft::service::watch::{Item, Watch, WatchError};
 use steadfast_state::keyspace::event::{Effect, Event};
 use tokio::time::Instant;
 
-use super::{EventStream, Framing, Source};
-use crate::http::connection::Caller;
-use crate::http::problem::{RequestKind, request_error};
+use super::stream::{EventStream, Framing, Source};
+use crate::http::app::{App, Caller};
+use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
-use crate::http::routes::Handled;
-use crate::http::{App, list};
+use crate::http::response::Handled;
 
 const KNOWN: [Name; 4] = [Name::After, Name::Prefix, Name::Prefix64, Name::Timeout];
 
@@ -29,24 +27,18 @@ struct Watcher {
 }
 
 /// Streams changes of keys.
-pub(in crate::http) fn serve<'a>(
-    app: &'a App,
-    caller: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
+pub(in crate::http) async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
     let (head, _body) = request.into_parts();
-    Box::pin(async move {
-        let query = Query::parse(&head.uri, &KNOWN)?;
-        let prefix = list::bytes(&query, Name::Prefix, Name::Prefix64)?.unwrap_or_default();
-        let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
-        // A stream that failed to open has ended with an empty position.
-        let after = after(&query, &head.headers).filter(|after| !after.is_empty());
-        let stream = EventStream::admit(&head.headers, &caller.draining)?;
-        let watch = app.node.watch(prefix, after.as_deref(), deadline).await;
-        let watch = watch.map_err(|error| refusal(error, &app.node))?;
-        let watcher = Watcher { watch, framing: stream.framing };
-        Ok(stream.respond(watcher.render(None), watcher))
-    })
+    let query = Query::parse(&head.uri, &KNOWN)?;
+    let prefix = query.bytes(Name::Prefix, Name::Prefix64)?.unwrap_or_default();
+    let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
+    // A stream that failed to open has ended with an empty position.
+    let after = after(&query, &head.headers).filter(|after| !after.is_empty());
+    let stream = EventStream::admit(&head.headers, &caller.draining)?;
+    let watch = app.node.watch(prefix, after.as_deref(), deadline).await;
+    let watch = watch.map_err(|error| refusal(error, &app.node))?;
+    let watcher = Watcher { watch, framing: stream.framing };
+    Ok(stream.respond(watcher.render(None), watcher))
 }
 
 /// Returns the position after which a request resumes.
@@ -66,7 +58,7 @@ fn refusal(error: WatchError, node: &Node) -> Box<Problem> {
     match error {
         WatchError::BadPosition => {
             let hint = "send the position of an event unchanged, or watch without one and read the keys again";
-            list::bad_parameter(error.to_string(), hint)
+            ErrorCode::BadParameter.with_hint(error.to_string(), hint)
         }
         WatchError::Unavailable(refusal) => {
             request_error(&RequestError::NotApplied(refusal), RequestKind::Read, &node.status())

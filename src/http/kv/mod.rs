@@ -13,10 +13,10 @@ use steadfast_state::entry::request::{KeyCommand, RequestMode, WriteRequest};
 use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
 
-use super::connection::Caller;
+use super::app::{App, Caller};
+use super::body;
 use super::problem::{ErrorCode, RequestKind, request_error};
-use super::routes::Handled;
-use super::{App, body};
+use super::response::Handled;
 use crate::listener::Draining;
 
 mod answer;

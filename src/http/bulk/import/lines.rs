@@ -3,6 +3,7 @@
 //! Lines with collection items become the commands that add them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
@@ -11,20 +12,21 @@ use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs, Value};
-use steadfast_raft::node::api::{Kind, RequestError};
+use steadfast_raft::node::api::{Kind, Refusal, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::float;
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::request::{BatchOptions, Condition, Predicate, WriteRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::words::Words;
-use super::{LineResult, back_off};
 use crate::http::head::BUFFER_BYTES_MAX;
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::{body, ops};
 
+/// Back-off when a node is overloaded.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// Bytes that an import may read for a window without a permit.
 const SMALL_BYTES: usize = 2 << 10;
 
@@ -434,4 +436,27 @@ pub(super) async fn store(
         in_part = true;
     }
     Ok(LineResult::Stored)
+}
+
+/// The result of one line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LineResult {
+    Stored,
+    Kept,
+    Expired,
+}
+
+/// Backs off if the node is overloaded, because imports have the lowest priority. Returns whether
+/// to retry.
+pub(super) async fn back_off(error: &RequestError, deadline: Instant) -> bool {
+    // It was certainly not applied.
+    let is_busy = matches!(
+        error,
+        RequestError::NotApplied(Refusal::Overloaded { .. } | Refusal::LogFull { .. })
+    );
+    let passes = is_busy && Instant::now() + BUSY_PAUSE < deadline;
+    if passes {
+        sleep(BUSY_PAUSE).await;
+    }
+    passes
 }

@@ -22,20 +22,22 @@ use steadfast_raft::service::Node;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use self::lines::{Content, Destination, Expiry, Items, Lines, ParsedLine, Put, StoreError, bad};
+use self::lines::{
+    Content, Destination, Expiry, Items, LineResult, Lines, ParsedLine, Put, StoreError, back_off,
+    bad,
+};
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
-use crate::http::{auth, body, control, list};
+use crate::http::response::json;
+use crate::http::{auth, body, list};
 use crate::listener::Draining;
 
 mod lines;
 mod words;
 
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
-/// Back-off when a node is overloaded.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a window waits for more lines: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
@@ -120,14 +122,6 @@ struct Latest {
     open: bool,
 }
 
-/// The result of one line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LineResult {
-    Stored,
-    Kept,
-    Expired,
-}
-
 /// Imports a body.
 pub(super) async fn import(
     node: &Node,
@@ -145,7 +139,7 @@ pub(super) async fn import(
         Ok(()) => {
             let result = import.last.as_ref().and_then(|last| last.result);
             import.done.passed_over = result.is_some_and(|result| result != LineResult::Stored);
-            Ok(control::json(StatusCode::OK, &import.done))
+            Ok(json(StatusCode::OK, &import.done))
         }
         Err(problem) => Err(Stopped { problem, lines: import.done.lines }),
     }
@@ -163,14 +157,14 @@ fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
     list::require_forwarding(headers)?;
     let query = Query::parse(uri, &[Name::FirstLine, Name::IfAbsent, Name::Timeout])?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
-    let if_absent = list::flag(&query, Name::IfAbsent)?;
+    let if_absent = query.flag(Name::IfAbsent)?;
     let first_line = match query.get(Name::FirstLine) {
         None => 1,
         Some(text) => match text.parse() {
             Ok(line @ 1..=FIRST_LINE_MAX) => line,
             Ok(_) | Err(_) => {
                 let detail = format!("first_line={text} is not a positive integer");
-                return Err(list::bad_parameter(detail, "first_line=1001"));
+                return Err(ErrorCode::BadParameter.with_hint(detail, "first_line=1001"));
             }
         },
     };
@@ -470,21 +464,6 @@ async fn store(
     }
 }
 
-/// Backs off if the node is overloaded, because imports have the lowest priority. Returns whether
-/// to retry.
-async fn back_off(error: &RequestError, deadline: Instant) -> bool {
-    // It was certainly not applied.
-    let is_busy = matches!(
-        error,
-        RequestError::NotApplied(Refusal::Overloaded { .. } | Refusal::LogFull { .. })
-    );
-    let passes = is_busy && Instant::now() + BUSY_PAUSE < deadline;
-    if passes {
-        sleep(BUSY_PAUSE).await;
-    }
-    passes
-}
-
 #[cfg(test)]
 mod tests {
     use axum::body::Body;
@@ -493,6 +472,8 @@ mod tests {
     use steadfast_codec::types::{TtlMs, Value};
 
     use super::lines::{Expiry, parse as parse_line};
+    use tokio::time::sleep;
+
     use super::*;
 
     #[test]

@@ -1,0 +1,32 @@
+//! What handlers return, and what a response says of its request.
+
+use axum::body::Body;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use steadfast_cli::api::problem::Problem;
+
+/// A handler's result. The router renders the problem.
+pub(super) type Handled = Result<Response, Box<Problem>>;
+
+pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    let mut body = serde_json::to_vec(value).expect("the wire types have only strings and numbers");
+    // The buffer may wait for a slow reader, so release its spare capacity.
+    body.shrink_to_fit();
+    let headers = [("content-type", "application/json"), ("cache-control", "no-store")];
+    (status, headers, Body::from(body)).into_response()
+}
+
+/// Returns whether a request of this method may change something.
+pub(super) fn mutates(method: &Method) -> bool {
+    !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
+}
+
+/// Returns the outcome that a status implies for a write.
+pub(super) fn outcome(status: u16) -> &'static str {
+    match status {
+        200..300 => "applied",
+        500 | 504 => "unknown",
+        _ => "not_applied",
+    }
+}

@@ -1,0 +1,352 @@
+//! One request, from its path to its response.
+//!
+//! axum's [`Router`] matches the path. The method is matched here, in the route table: axum's method
+//! router would skip the login and the metrics of a 405, and add a `Content-Length` to every `HEAD`.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::fmt::Write;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::header::ALLOW;
+use axum::http::{HeaderName, HeaderValue, Method, Uri};
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use steadfast_cli::api::header;
+use steadfast_raft::node::api::Stages;
+use steadfast_state::permissions::Need;
+use tokio::time::Instant;
+use tower::{ServiceExt, service_fn};
+use tracing::Instrument;
+
+use super::app::{App, Caller};
+use super::events::Reconnect;
+use super::problem::{self, ErrorCode};
+use super::response::{Handled, mutates, outcome};
+use super::route::Route;
+use super::routes::{GET_KEY, ROUTES};
+use super::upload::Upload;
+use super::{auth, head, query};
+use crate::access::Login;
+
+/// The metric labels of key routes.
+const ABOUT_KEYS: [&str; 9] =
+    ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command", "delete_prefix"];
+/// Probe and operator routes, which may use the reserved connections.
+const FOR_OPERATORS: [&str; 2] = ["node", "cluster"];
+const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING);
+
+static ROUTER: LazyLock<Router> = LazyLock::new(build_router);
+
+/// The routes that share a path of the table, one for each method. `None`: an unknown path.
+#[derive(Clone, Copy, Debug)]
+struct Resource(Option<&'static str>);
+
+/// Answers one request, whatever happens.
+pub(super) async fn respond(
+    app: &Arc<App>,
+    caller: &Arc<Caller>,
+    mut request: Request,
+) -> Response {
+    // The hot path skips the router, which would copy the key and box the future.
+    if request.uri().path().starts_with("/v1/kv/") {
+        return respond_at(Resource(Some(GET_KEY.path)), app, caller, request).await;
+    }
+    request.extensions_mut().insert((Arc::clone(app), Arc::clone(caller)));
+    let Ok(response) = ROUTER.clone().oneshot(request).await;
+    response
+}
+
+fn build_router() -> Router {
+    let service = |resource: Resource| {
+        service_fn(move |mut request: Request| async move {
+            let (app, caller): (Arc<App>, Arc<Caller>) =
+                request.extensions_mut().remove().expect("`respond` has inserted them");
+            let resource = resource.unless_parameter_is_empty(request.uri().path());
+            Ok::<_, Infallible>(respond_at(resource, &app, &caller, request).await)
+        })
+    };
+    let mut router = Router::new().fallback_service(service(Resource(None)));
+    for path in ROUTES.iter().map(|route| route.path).collect::<BTreeSet<_>>() {
+        let service = service(Resource(Some(path)));
+        router = match path.strip_suffix("{key}") {
+            // A key may contain slashes, and its handler explains that it must not be empty.
+            Some(prefix) => router
+                .route_service(prefix, service)
+                .route_service(&format!("{prefix}{{*key}}"), service),
+            None => router.route_service(path, service),
+        };
+    }
+    router
+}
+
+impl Resource {
+    /// axum matches an empty parameter in the middle of a path.
+    fn unless_parameter_is_empty(self, path: &str) -> Self {
+        Self(self.0.filter(|pattern| pattern.ends_with("{key}") || !path.contains("//")))
+    }
+
+    fn routes(self) -> impl Iterator<Item = &'static Route> {
+        ROUTES.iter().filter(move |route| Some(route.path) == self.0)
+    }
+
+    fn find(self, method: &Method, uri: &Uri) -> Option<&'static Route> {
+        let route = self.routes().find(|route| route.takes(method))?;
+        // A key that cannot be in a path is read at the list route.
+        Some(if route.name == "list" && query::has(uri, "key64") { &GET_KEY } else { route })
+    }
+
+    /// Returns the metric label. Long polls get their own, so they do not distort read latency.
+    fn label(self, route: Option<&Route>, uri: &Uri) -> &'static str {
+        match route.or_else(|| self.routes().next()).map_or("none", |route| route.label) {
+            "kv" if query::has(uri, "wait") || query::has(uri, "on_miss") => "wait",
+            label => label,
+        }
+    }
+
+    /// Answers a request that has no route, with alternatives.
+    fn refuse(self, method: &Method, uri: &Uri) -> Response {
+        let path = uri.path();
+        if self.0.is_none() {
+            let detail = format!("there is nothing at {path}");
+            return problem::response(&ErrorCode::NoSuchRoute.with_detail(detail));
+        }
+        let describe = |route: &Route| {
+            let (first, rest) = route.summary.split_at(1);
+            let what = rest.strip_suffix('.').unwrap_or(rest);
+            format!("{} {}{what}", route.method, first.to_lowercase())
+        };
+        let detail = format!("{method} is not allowed on {path}");
+        let hint = self.routes().map(describe).collect::<Vec<_>>().join("; ");
+        self.with_allow(problem::response(&ErrorCode::MethodNotAllowed.with_hint(detail, hint)))
+    }
+
+    /// Adds the `Allow` header.
+    fn with_allow(self, mut response: Response) -> Response {
+        const METHODS: [Method; 6] =
+            [Method::GET, Method::HEAD, Method::PUT, Method::DELETE, Method::POST, Method::OPTIONS];
+        let known = METHODS.iter().filter(|method| self.routes().any(|route| route.takes(method)));
+        let known = known.map(Method::as_str).collect::<Vec<_>>().join(", ");
+        response.headers_mut().insert(ALLOW, known.try_into().expect("letters and commas"));
+        response
+    }
+}
+
+/// Handles and measures a request, and renders its problem or its panic.
+async fn respond_at(resource: Resource, app: &App, caller: &Caller, request: Request) -> Response {
+    let started = Instant::now();
+    let method = request.method().clone();
+    let route = resource.find(&method, request.uri());
+    let label = resource.label(route, request.uri());
+    let reconnect = route.and_then(|route| Reconnect::of(route, &request));
+    let span = tracing::debug_span!(
+        "request",
+        %method,
+        route = label,
+        shard = tracing::field::Empty,
+        status = tracing::field::Empty,
+        outcome = tracing::field::Empty,
+    );
+    let handled = async {
+        if caller.client.is_spare && !FOR_OPERATORS.contains(&label) {
+            let hint =
+                "wait and retry, or use fewer connections; probes and /v1/cluster still work";
+            return Err(
+                ErrorCode::Overloaded.with_hint("this node is at its connection limit", hint)
+            );
+        }
+        handle(app, caller, resource, route, request).await
+    };
+    let handled = AssertUnwindSafe(handled.instrument(span.clone()));
+    let mut instead = None;
+    let mut response = match handled.catch_unwind().await {
+        Ok(handled) => handled.unwrap_or_else(|problem| {
+            instead = reconnect.and_then(|reconnect| reconnect.instead_of(&problem));
+            problem::response(&problem)
+        }),
+        Err(_) => panicked(&method),
+    };
+    auth::offer_passwords(&app.node, &mut response);
+    let took = started.elapsed();
+    if ABOUT_KEYS.contains(&label) {
+        let timing = timing(took, response.extensions().get());
+        response.headers_mut().insert(SERVER_TIMING, timing);
+    }
+    app.metrics.count(label, &method, response.status(), took);
+    record(&span, &method, &response);
+    // Metrics show the failure, whatever the client is sent.
+    instead.unwrap_or(response)
+}
+
+/// Authorizes a request and calls its route's handler.
+async fn handle(
+    app: &App,
+    caller: &Caller,
+    resource: Resource,
+    route: Option<&Route>,
+    mut request: Request,
+) -> Handled {
+    head::check(request.uri(), request.headers())?;
+    if caller.lacks_tls {
+        let detail = "this node accepts only HTTPS; this request was sent unencrypted";
+        return Err(ErrorCode::TlsRequired.with_detail(detail));
+    }
+    if let Some(probe) = route.filter(|route| route.is_open()) {
+        return probe.answer(app, caller, request).await.map(|it| resource.with_allow(it));
+    }
+    let login = auth::log_in(app, caller, route, request.headers()).await?;
+    let Some(route) = route else { return Ok(resource.refuse(request.method(), request.uri())) };
+    let for_user = login.as_ref().map(|it| App {
+        node: it.node.clone(),
+        login: Some(Arc::clone(it)),
+        ..app.clone()
+    });
+    let app = for_user.as_ref().unwrap_or(app);
+    if route.need != Need::Admin {
+        let upload = Upload::meter(request.body_mut(), route, &app.capacity);
+        // The node checks each key.
+        let handled = route.answer(app, caller, request).await;
+        return upload.map_or(Ok(()), Upload::finish).and(handled);
+    }
+    let login = login.unwrap_or_else(|| Login::of_default(&app.node, caller.client.address).into());
+    Box::pin(auth::administer(app, caller, &login, route, request)).await
+}
+
+/// Builds `Server-Timing`: milliseconds from request head to response head, and a write's stages.
+fn timing(took: Duration, stages: Option<&Stages>) -> HeaderValue {
+    let mut text = String::with_capacity(64);
+    let mut add = |name: &str, took: Duration| {
+        let (ms, us) = (took.as_millis(), took.subsec_micros() % 1_000);
+        write!(text, "{name};dur={ms}.{us:03}").expect("a string takes all that is written to it");
+    };
+    add("total", took);
+    if let Some(Stages { queue, commit }) = stages {
+        add(", queue", *queue);
+        add(", commit", *commit);
+    }
+    HeaderValue::from_maybe_shared(Bytes::from(text)).expect("plain text")
+}
+
+/// Answers for a handler that panicked. The panic itself was printed by the hook.
+fn panicked(method: &Method) -> Response {
+    problem::response(&problem::internal(mutates(method)))
+}
+
+/// Records in the request's span what came of it.
+fn record(span: &tracing::Span, method: &Method, response: &Response) {
+    if span.is_disabled() {
+        return;
+    }
+    let status = response.status().as_u16();
+    let outcome = if mutates(method) { outcome(status) } else { "none" };
+    if let Some(shard) = response.headers().get(header::SHARD).and_then(|shard| shard.to_str().ok())
+    {
+        span.record("shard", shard);
+    }
+    span.record("status", status).record("outcome", outcome);
+    tracing::debug!(parent: span, "answered");
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::http::fixture::with_connection;
+    use crate::http::metrics::Format;
+
+    use axum::http::StatusCode;
+
+    use super::*;
+
+    #[test]
+    fn timing_is_in_milliseconds_with_three_decimals() {
+        for (us, text) in [(0, "0.000"), (1_234, "1.234"), (30_000_050, "30000.050")] {
+            assert_eq!(timing(Duration::from_micros(us), None), format!("total;dur={text}"));
+        }
+        let [total, queue, commit] = [1_500, 250, 1_100].map(Duration::from_micros);
+        let of_write = timing(total, Some(&Stages { queue, commit }));
+        assert_eq!(of_write, "total;dur=1.500, queue;dur=0.250, commit;dur=1.100");
+    }
+
+    #[tokio::test]
+    async fn panicked_handler_leaves_only_writes_unknown() {
+        use http_body_util::BodyExt;
+        for (method, outcome) in [(Method::PUT, "unknown"), (Method::GET, "not_applied")] {
+            let response = panicked(&method);
+            assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
+            let body = response.into_body().collect().await.expect("a whole body").to_bytes();
+            let problem: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
+            assert_eq!(
+                (&problem["code"], &problem["outcome"]),
+                (&"internal".into(), &outcome.into())
+            );
+        }
+    }
+
+    #[test]
+    fn requests_find_their_route_and_label() {
+        with_connection(1, async |connection| {
+            let metrics = &connection.app.metrics;
+            let count = |label: &str| {
+                let text = metrics.expose("", &Default::default(), Format::OpenMetrics);
+                let name = format!("steadfast_http_requests_total{{route=\"{label}\"");
+                let lines = text.lines().filter(|line| line.starts_with(&name));
+                lines
+                    .map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap())
+                    .sum::<u32>()
+            };
+            for (line, label, expected) in [
+                ("GET /v1/kv/a/b", "kv", "key-not-found"),
+                ("GET /v1/kv/%FF%2F{a}", "kv", "key-not-found"),
+                ("GET /v1/kv/a%", "kv", "bad-percent-encoding"),
+                ("GET /v1/kv//a", "kv", "key-needs-key64"),
+                ("GET /v1/kv/a/", "kv", "key-needs-key64"),
+                ("GET /v1/kv/", "kv", "bad-key"),
+                ("GET /v1/kv?timeout=1s&key64=YQ", "kv", "key-not-found"),
+                ("GET /v1/kv/a?wait=1s", "wait", "key-not-found"),
+                ("GET /v1/kv?prefix=a", "list", "items"),
+                ("HEAD /v1/kv?limit=3", "list", "items"),
+                ("PUT /v1/kv?key64=!", "kv", "bad-key64"),
+                ("POST /v1/incr/%FF/b", "incr", "revision"),
+                ("POST /v1/incr//a", "incr", "key-needs-key64"),
+                ("POST /v1/incr/", "incr", "bad-key"),
+                ("GET /v1/incr/a", "incr", "method-not-allowed"),
+                ("GET /v1/shards/9/hash", "cluster", "no-such-shard"),
+                ("GET /v1/shards//hash", "none", "no-such-route"),
+                ("GET /v1/shards/9/hash/x", "none", "no-such-route"),
+                ("DELETE /v1/users/", "none", "no-such-route"),
+                ("GET /v1/cluster/", "none", "no-such-route"),
+                ("OPTIONS /livez?x=1", "node", "alive"),
+                ("OPTIONS /metrics", "node", "method-not-allowed"),
+                ("OPTIONS *", "none", "no-such-route"),
+                ("GET /", "none", "no-such-route"),
+                ("GET /wp-admin", "none", "no-such-route"),
+            ] {
+                let before = count(label);
+                let body = connection.ask("admin", line, "{}").await;
+                assert!(body.contains(expected), "{line}: {body}");
+                assert_eq!(count(label), before + 1, "{line}");
+            }
+        });
+    }
+
+    #[test]
+    fn wrong_methods_and_probes_get_the_allowed_methods() {
+        with_connection(1, async |connection| {
+            for (line, status, allowed) in [
+                ("PATCH /v1/kv/k", 405, Some("GET, HEAD, PUT, DELETE")),
+                ("PATCH /v1/cluster/nodes", 405, Some("GET, HEAD, POST")),
+                ("PATCH /livez", 405, Some("GET, HEAD, OPTIONS")),
+                ("OPTIONS /livez", 200, Some("GET, HEAD, OPTIONS")),
+                ("PATCH /nothing", 404, None),
+            ] {
+                let response = connection.begin(Some("admin"), line, "").await;
+                let allow = response.headers().get(ALLOW).map(|it| it.to_str().unwrap());
+                assert_eq!((response.status().as_u16(), allow), (status, allowed), "{line}");
+            }
+        });
+    }
+}
