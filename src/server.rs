@@ -30,7 +30,8 @@ use crate::config::{Config, Flags};
 use crate::http::{App, FILES_WANTED};
 use crate::listener::{CONNECTIONS_MAX, Listener};
 use crate::memory::{self, Memory};
-use crate::tls::{Tls, TlsNet};
+use crate::tls::Tls;
+use crate::tls::peers::TlsNet;
 use crate::{directory, resp};
 
 /// Maximum time for a graceful shutdown. Service managers kill after 10 s.

@@ -1,4 +1,4 @@
-//! Validation of settings, individually and in combination.
+//! The checked settings, and their validation: individually and in combination.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
@@ -10,11 +10,18 @@ use steadfast_raft::node::Settings;
 use steadfast_raft::sys::net::Address;
 use steadfast_raft::transport::token::Token;
 
-use super::{
-    Config, ConfigError, HTTP_DEFAULT, Layer, Number, PEER_DEFAULT, REDIS_CLUSTER_USUAL,
-    REDIS_USUAL, Size, TlsSettings,
-};
+use super::error::ConfigError;
+use super::layer::Layer;
+use super::units::{Number, Size};
 
+/// Where clients are served, by default.
+const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7301);
+/// Where peers are served, by default.
+const PEER_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7401);
+/// The conventional address for Redis clients.
+const REDIS_USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7501);
+/// The conventional address for Redis Cluster clients.
+const REDIS_CLUSTER_USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7601);
 /// Shortest time between heartbeats.
 const HEARTBEAT_MS_MIN: u64 = 10;
 /// Maximum election timeout: any longer looks like an outage to clients.
@@ -33,6 +40,53 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 const THREADS_MAX: usize = 64;
 /// Maximum default thread count: all threads share one log and one connection per peer.
 const THREADS_DEFAULT_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not 0");
+
+/// The settings of a node, checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Config {
+    /// The data directory.
+    pub(crate) data: PathBuf,
+    /// Where to listen for clients.
+    pub(crate) http: SocketAddr,
+    /// Where to listen for peers.
+    pub(crate) peer: SocketAddr,
+    /// Where to listen for Redis clients, if anywhere.
+    pub(crate) redis: Option<SocketAddr>,
+    /// Where to listen for Redis Cluster clients, if anywhere.
+    pub(crate) redis_cluster: Option<SocketAddr>,
+    /// Where clients reach this node.
+    pub(crate) http_advertise: Address,
+    /// Where peers reach this node.
+    pub(crate) peer_advertise: Address,
+    /// Seed addresses, for finding nodes that have moved.
+    pub(crate) seeds: Vec<Address>,
+    /// The node's failure domain, or empty for none. `None`: unchanged.
+    pub(crate) zone: Option<String>,
+    /// The cluster token, required of clients and peers.
+    pub(crate) token: Token,
+    /// Where the audit log goes, if not to standard error.
+    pub(crate) audit_log: Option<PathBuf>,
+    /// How to speak TLS, if at all.
+    pub(crate) tls: Option<TlsSettings>,
+    /// The memory that the whole process may take.
+    pub(crate) memory_limit_bytes: Option<u64>,
+    /// How many threads serve shards and connections.
+    pub(crate) threads: NonZeroUsize,
+    /// Timers, sizes and bounds.
+    pub(crate) settings: Settings,
+}
+
+/// How a node speaks TLS. All files are in PEM.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TlsSettings {
+    pub(crate) cert: PathBuf,
+    pub(crate) key: PathBuf,
+    pub(crate) ca: PathBuf,
+    /// Whether clients must present a certificate.
+    pub(crate) client_certs: bool,
+    /// Whether plaintext connections are also accepted.
+    pub(crate) optional: bool,
+}
 
 impl Layer {
     /// Fills in the defaults and checks everything.

@@ -2,8 +2,18 @@
 
 use std::ffi::OsString;
 
-use super::layer::{CONFIG_ENV, OTHERS, PREFIX};
-
+/// What a variable of ours begins with.
+const PREFIX: &str = "STEADFAST_";
+/// The variable that names the settings file.
+pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
+/// Variables that other parts of the program read.
+const OTHERS: [&str; 5] = [
+    crate::telemetry::ENV,
+    "STEADFAST_ENDPOINTS",
+    steadfast_cli::client::tls::CA_ENV,
+    steadfast_cli::client::tls::CERT_ENV,
+    steadfast_raft::mutant::ENV,
+];
 /// Maximum edit distance for a suggestion.
 const TYPOS_MAX: usize = 2;
 

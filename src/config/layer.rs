@@ -5,21 +5,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::keys::{hint, key_of};
-use super::{ConfigError, Number, Size};
-
-/// What a variable of ours begins with.
-pub(super) const PREFIX: &str = "STEADFAST_";
-/// The variable that names the settings file.
-pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
-/// Variables that other parts of the program read.
-pub(super) const OTHERS: [&str; 5] = [
-    crate::telemetry::ENV,
-    "STEADFAST_ENDPOINTS",
-    steadfast_cli::client::tls::CA_ENV,
-    steadfast_cli::client::tls::CERT_ENV,
-    steadfast_raft::mutant::ENV,
-];
+use super::error::ConfigError;
+use super::keys::{CONFIG_ENV, hint, key_of};
+use super::units::{Number, Size};
 
 /// The long help text.
 pub(crate) const HELP: &str = "\

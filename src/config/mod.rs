@@ -8,125 +8,20 @@
 //! `--memory-max 512MiB`, `STEADFAST_MEMORY_MAX=512MiB`, `memory_max = "512MiB"`. An unknown flag
 //! or file key is an error, so a typo cannot silently drop a limit. An unknown variable only warns,
 //! because images and scripts set some that are not meant for us.
-//!
-//! Numeric settings are numbers or strings in the file, and strings elsewhere.
 
 use std::ffi::OsString;
-use std::fmt;
-use std::marker::PhantomData;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::num::NonZeroUsize;
-use std::path::PathBuf;
-use std::str::FromStr;
 
-use serde::de::{Deserialize, Deserializer, Error, Visitor};
-use steadfast_raft::node::Settings;
-use steadfast_raft::sys::net::Address;
-use steadfast_raft::transport::token::Token;
+pub(crate) use self::check::{Config, TlsSettings};
+pub(crate) use self::error::ConfigError;
+pub(crate) use self::keys::unknown;
+pub(crate) use self::layer::{Flags, HELP, Layer};
+pub(crate) use self::units::Size;
 
 mod check;
+mod error;
 mod keys;
 mod layer;
-
-pub(crate) use keys::unknown;
-pub(crate) use layer::{Flags, HELP, Layer};
-
-/// Where clients are served, by default.
-const HTTP_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7301);
-/// Where peers are served, by default.
-const PEER_DEFAULT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7401);
-/// The conventional address for Redis clients.
-const REDIS_USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7501);
-/// The conventional address for Redis Cluster clients.
-const REDIS_CLUSTER_USUAL: SocketAddr =
-    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7601);
-
-/// The settings of a node, checked.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Config {
-    /// The data directory.
-    pub(crate) data: PathBuf,
-    /// Where to listen for clients.
-    pub(crate) http: SocketAddr,
-    /// Where to listen for peers.
-    pub(crate) peer: SocketAddr,
-    /// Where to listen for Redis clients, if anywhere.
-    pub(crate) redis: Option<SocketAddr>,
-    /// Where to listen for Redis Cluster clients, if anywhere.
-    pub(crate) redis_cluster: Option<SocketAddr>,
-    /// Where clients reach this node.
-    pub(crate) http_advertise: Address,
-    /// Where peers reach this node.
-    pub(crate) peer_advertise: Address,
-    /// Seed addresses, for finding nodes that have moved.
-    pub(crate) seeds: Vec<Address>,
-    /// The node's failure domain, or empty for none. `None`: unchanged.
-    pub(crate) zone: Option<String>,
-    /// The cluster token, required of clients and peers.
-    pub(crate) token: Token,
-    /// Where the audit log goes, if not to standard error.
-    pub(crate) audit_log: Option<PathBuf>,
-    /// How to speak TLS, if at all.
-    pub(crate) tls: Option<TlsSettings>,
-    /// The memory that the whole process may take.
-    pub(crate) memory_limit_bytes: Option<u64>,
-    /// How many threads serve shards and connections.
-    pub(crate) threads: NonZeroUsize,
-    /// Timers, sizes and bounds.
-    pub(crate) settings: Settings,
-}
-
-/// How a node speaks TLS. All files are in PEM.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TlsSettings {
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) ca: PathBuf,
-    /// Whether clients must present a certificate.
-    pub(crate) client_certs: bool,
-    /// Whether plaintext connections are also accepted.
-    pub(crate) optional: bool,
-}
-
-/// Why a node's settings cannot be used. Nothing was started.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfigError {
-    /// The file cannot be read.
-    #[error("the settings file {} cannot be read: {why}", path.display())]
-    Unreadable {
-        /// Which file.
-        path: PathBuf,
-        /// The OS error.
-        why: std::io::Error,
-    },
-    /// A source has bad syntax, an unknown key or a wrong type.
-    #[error("{origin}: {why}")]
-    Malformed {
-        /// Which source.
-        origin: String,
-        /// What is wrong.
-        why: String,
-    },
-    /// A setting without default is not set.
-    #[error(
-        "{key} is not set: give --{key}, STEADFAST_{}, or {key} in the settings file",
-        key.to_uppercase()
-    )]
-    Missing {
-        /// Which one.
-        key: &'static str,
-    },
-    /// A setting has a value that it cannot have.
-    #[error("{key} = {value}: {allowed}")]
-    Refused {
-        /// Which one.
-        key: &'static str,
-        /// Its value.
-        value: String,
-        /// What it can be.
-        allowed: String,
-    },
-}
+mod units;
 
 impl Config {
     /// Puts the settings together and checks them.
@@ -151,97 +46,14 @@ impl Config {
     }
 }
 
-/// A number of bytes: `4096`, `64KiB`, `512MiB`, `2GiB`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Size(pub(crate) u64);
-
-/// A whole number, such as of milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Number(pub(crate) u64);
-
-impl FromStr for Size {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let refuse =
-            || format!("\"{text}\" is not a size; use bytes or KiB, MiB, GiB, TiB, such as 512MiB");
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let shift = match unit {
-            "" | "B" => 0,
-            "KiB" => 10,
-            "MiB" => 20,
-            "GiB" => 30,
-            "TiB" => 40,
-            _ => return Err(refuse()),
-        };
-        let bytes = number.parse().ok().and_then(|number: u64| number.checked_mul(1 << shift));
-        bytes.map(Self).ok_or_else(refuse)
-    }
-}
-
-impl FromStr for Number {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text.parse().ok().filter(|_| all_digits).map(Self);
-        number.ok_or_else(|| format!("\"{text}\" is not a whole number"))
-    }
-}
-
-impl From<u64> for Size {
-    fn from(bytes: u64) -> Self {
-        Self(bytes)
-    }
-}
-
-impl From<u64> for Number {
-    fn from(number: u64) -> Self {
-        Self(number)
-    }
-}
-
-impl<'de> Deserialize<'de> for Size {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NumberOrText(PhantomData))
-    }
-}
-
-impl<'de> Deserialize<'de> for Number {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NumberOrText(PhantomData))
-    }
-}
-
-/// Takes a number as it is and reads a text as [`FromStr`] does.
-struct NumberOrText<T>(PhantomData<T>);
-
-impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for NumberOrText<T> {
-    type Value = T;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number, or a string with a number and a unit")
-    }
-
-    fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
-        match u64::try_from(number) {
-            Ok(number) => Ok(number.into()),
-            Err(_) => Err(E::custom("it must not be negative")),
-        }
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        text.parse().map_err(E::custom)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use clap::Parser;
     use steadfast_codec::limits;
+    use steadfast_raft::node::Settings;
+    use steadfast_raft::sys::net::Address;
 
     use super::*;
 

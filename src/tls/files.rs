@@ -19,7 +19,7 @@ use steadfast_raft::sys::clock::{Clock, SystemClock};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use super::peers::NodeVerifier;
+use super::verifier::NodeVerifier;
 use crate::config::{ConfigError, TlsSettings};
 
 /// Seconds of a day.

@@ -26,12 +26,12 @@ use crate::config::{ConfigError, TlsSettings};
 use files::{Certificates, DAY_S, Files};
 
 mod files;
-mod peers;
+pub(crate) mod peers;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod verifier;
 
-pub(crate) use peers::TlsNet;
 pub(crate) use stream::{ReadHalf, Stream};
 
 /// What the first message of a handshake begins with.

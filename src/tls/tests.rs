@@ -7,6 +7,7 @@ use steadfast_raft::sys::net::{Address, Net};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
+use super::peers::TlsNet;
 use super::*;
 use crate::certs;
 
