@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::future::{join_all, select_all};
-use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
-};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
+use steadfast_cli::launch::die_with_parent;
 use steadfast_raft::mutant::{self, Mutant};
 use steadfast_raft::node::{NodeConfig, Seams};
 use steadfast_raft::service::Node;
@@ -28,7 +27,7 @@ use crate::access::Gate;
 use crate::access::audit::Audit;
 use crate::config::{Config, Flags};
 use crate::http::{App, FILES_WANTED};
-use crate::listener::{CONNECTIONS_MAX, Listener};
+use crate::listener::{CONNECTIONS_MAX, ClientListener};
 use crate::memory::{self, Memory};
 use crate::tls::Tls;
 use crate::tls::peers::TlsNet;
@@ -83,18 +82,6 @@ fn become_a_mutant() -> Result<(), mutant::Refused> {
         mutant.lie(),
         mutant::ENV
     );
-    Ok(())
-}
-
-/// Has the kernel kill this process when its parent dies. SIGKILL works even on a stopped process,
-/// and the log is crash-safe.
-fn die_with_parent(parent: i32) -> anyhow::Result<()> {
-    set_parent_process_death_signal(Some(Signal::KILL))
-        .context("cannot set this process to exit with its parent")?;
-    // The parent may already be dead.
-    if getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent) {
-        bail!("the parent process {parent} has exited");
-    }
     Ok(())
 }
 
@@ -170,14 +157,14 @@ async fn serve(
     tls.iter().for_each(Tls::keep_fresh);
     let app = App::new(node.clone(), Arc::clone(&gate), tls.clone(), files, memory.clone());
     let mut listeners =
-        vec![Listener::start(http_socket, app, tls.clone(), node.threads().clone())];
+        vec![ClientListener::start(http_socket, app, tls.clone(), node.threads().clone())];
     let cluster = redis_cluster_port.map(|port| resp::Cluster::new(http.port(), port));
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
         let Some((socket, address)) = bound else { continue };
         let number = socket.local_addr().unwrap_or(address).port();
         let settings = resp::PortSettings { cluster, files: redis_files, memory: &memory };
         let port = resp::Port::new(&node, Arc::clone(&gate), number, settings);
-        listeners.push(Listener::start(socket, port, tls.clone(), node.threads().clone()));
+        listeners.push(ClientListener::start(socket, port, tls.clone(), node.threads().clone()));
     }
     tracing::info!(%http, data = %data.display(), threads = thread_count, "serving");
     if node.cluster().is_none() {
@@ -231,7 +218,7 @@ async fn listen_for_redis(
 }
 
 /// Waits until one of these listeners fails, and says why.
-async fn any_failed(listeners: &mut [Listener]) -> String {
+async fn any_failed(listeners: &mut [ClientListener]) -> String {
     select_all(listeners.iter_mut().map(|listener| Box::pin(listener.failed()))).await.0
 }
 
@@ -249,7 +236,7 @@ fn what_next(config: &Config) -> String {
 
 /// Shuts down gracefully: stops accepting, transfers leadership, finishes requests. The node stops
 /// last, so it can forward those requests to the new leaders.
-async fn shutdown(listeners: Vec<Listener>, node: &Node) {
+async fn shutdown(listeners: Vec<ClientListener>, node: &Node) {
     let started = Instant::now();
     let (idle_until, drained) = (started + IDLE_TIMEOUT, started + DRAIN_TIMEOUT);
     let closed = join_all(listeners.into_iter().map(|it| it.shutdown(idle_until, drained)));

@@ -34,7 +34,7 @@ use super::capacity::SMALL_ANSWER_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
 use super::router::respond;
 use crate::listener::{
-    AcceptedSocket, ConnectionSlot, ConnectionState, ConnectionTable, Draining, Protocol,
+    AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionState, ConnectionTable, Draining,
     SharedReader, ShutdownPhase, TimedWriter, linger,
 };
 use crate::tls::Stream;
@@ -59,7 +59,7 @@ struct Answer {
     client: Arc<ConnectionState>,
 }
 
-impl Protocol for App {
+impl ClientProtocol for App {
     const NAME: &str = "HTTP";
 
     fn connections(&self) -> &Arc<ConnectionTable> {

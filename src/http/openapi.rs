@@ -23,7 +23,7 @@ use steadfast_codec::limits;
 use super::events::stream::EVENT_STREAM;
 use super::metrics::Format;
 use super::problem::ErrorCode;
-use super::route::{Payload, Route};
+use super::route::{BodyKind, Route};
 use super::routes::ROUTES;
 
 /// The document, rendered once.
@@ -162,25 +162,25 @@ fn tag(route: &Route) -> &'static str {
 }
 
 /// Describes a body by its media types.
-fn content(payload: Payload, schemas: &mut SchemaGenerator) -> Option<Value> {
+fn content(kind: BodyKind, schemas: &mut SchemaGenerator) -> Option<Value> {
     // Non-JSON bodies need a schema too, or generated clients omit them.
     let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
     let mut text = json!({ "schema": { "type": "string" } });
-    Some(match payload {
-        Payload::None => return None,
-        Payload::Bytes => json!({ "application/octet-stream": bytes }),
-        Payload::Text => json!({ "text/plain": text }),
-        Payload::Lines => json!({ NDJSON: bytes }),
-        Payload::Events(schema) => {
+    Some(match kind {
+        BodyKind::None => return None,
+        BodyKind::Bytes => json!({ "application/octet-stream": bytes }),
+        BodyKind::Text => json!({ "text/plain": text }),
+        BodyKind::Lines => json!({ NDJSON: bytes }),
+        BodyKind::Events(schema) => {
             // OpenAPI 3.1 has no keyword for the items of a stream.
             text["x-itemSchema"] = schema(schemas).to_value();
             json!({ NDJSON: text, EVENT_STREAM: text })
         }
-        Payload::Metrics => json!({
+        BodyKind::Metrics => json!({
             Format::Prometheus.content_type(): text,
             Format::OpenMetrics.content_type(): text,
         }),
-        Payload::Json(schema) => json!({ "application/json": { "schema": schema(schemas) } }),
+        BodyKind::Json(schema) => json!({ "application/json": { "schema": schema(schemas) } }),
     })
 }
 

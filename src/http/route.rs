@@ -21,7 +21,7 @@ pub(super) enum Handler {
 
 /// The body of a request or a response.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Payload {
+pub(super) enum BodyKind {
     None,
     Bytes,
     Lines,
@@ -32,7 +32,7 @@ pub(super) enum Payload {
 }
 
 /// A response that is no problem: its status, its description and its body.
-pub(super) type ResponseSpec = (u16, &'static str, Payload);
+pub(super) type ResponseSpec = (u16, &'static str, BodyKind);
 
 /// One method of one path.
 #[derive(Clone, Copy, Debug)]
@@ -48,18 +48,18 @@ pub(super) struct Route {
     pub(super) need: Need,
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [&'static str],
-    pub(super) body: Payload,
+    pub(super) body: BodyKind,
     pub(super) answers: &'static [ResponseSpec],
     /// Statuses of problems that a client should expect beside those that any request can meet.
     pub(super) problems: &'static [u16],
 }
 
-pub(super) const fn json<T: JsonSchema>() -> Payload {
-    Payload::Json(SchemaGenerator::subschema_for::<T>)
+pub(super) const fn json<T: JsonSchema>() -> BodyKind {
+    BodyKind::Json(SchemaGenerator::subschema_for::<T>)
 }
 
-pub(super) const fn events<T: JsonSchema>() -> Payload {
-    Payload::Events(SchemaGenerator::subschema_for::<T>)
+pub(super) const fn events<T: JsonSchema>() -> BodyKind {
+    BodyKind::Events(SchemaGenerator::subschema_for::<T>)
 }
 
 /// Begins a row. Unless it says otherwise, a route is about the cluster and for administrators.
@@ -78,7 +78,7 @@ pub(super) const fn route(
         need: Need::Admin,
         summary: "",
         parameters: &[],
-        body: Payload::None,
+        body: BodyKind::None,
         answers: &[],
         problems: &[],
     }
@@ -97,7 +97,7 @@ impl Route {
         Self { parameters, ..self }
     }
 
-    pub(super) const fn body(self, body: Payload) -> Self {
+    pub(super) const fn body(self, body: BodyKind) -> Self {
         Self { body, ..self }
     }
 

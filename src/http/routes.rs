@@ -27,7 +27,7 @@ use steadfast_state::permissions::Need;
 use super::control::{self, cache, init, membership, namespaces, shards, users};
 use super::events::{channels, watch};
 use super::route::Handler::{self, Call, Immediate, View};
-use super::route::{Payload, ResponseSpec, Route, events, json, route};
+use super::route::{BodyKind, ResponseSpec, Route, events, json, route};
 use super::{bulk, kv, list, many, prefix};
 
 /// Makes a [`Handler`] of an async function, which may take one more argument.
@@ -44,12 +44,12 @@ const PAUSE: Handler = call!(membership::change_cluster, ChangeRequest::Pause);
 const RESUME: Handler = call!(membership::change_cluster, ChangeRequest::Resume);
 
 /// Another node leads, and `Steadfast-Route: redirect` was asked for.
-const REDIRECT: ResponseSpec = (307, "Redirect to the leader, given in Location.", Payload::None);
-const NOT_MODIFIED: ResponseSpec = (304, "The client has this version.", Payload::None);
+const REDIRECT: ResponseSpec = (307, "Redirect to the leader, given in Location.", BodyKind::None);
+const NOT_MODIFIED: ResponseSpec = (304, "The client has this version.", BodyKind::None);
 const STORED: &[ResponseSpec] =
-    &[(200, "Replaced.", Payload::None), (201, "Created.", Payload::None), REDIRECT];
+    &[(200, "Replaced.", BodyKind::None), (201, "Created.", BodyKind::None), REDIRECT];
 const REMOVED: &[ResponseSpec] = &[
-    (204, "The key no longer exists. Steadfast-Existed says whether it did.", Payload::None),
+    (204, "The key no longer exists. Steadfast-Existed says whether it did.", BodyKind::None),
     REDIRECT,
 ];
 const COUNTED: &[ResponseSpec] = &[ok::<IncrAnswer>("The counter was incremented."), REDIRECT];
@@ -126,7 +126,7 @@ pub(super) const GET_KEY: Route = route("GET", "/v1/kv/{key}", "get", Call(kv::g
     .summary("Reads a key.")
     .access("kv", Need::Read)
     .parameters(READ_PARAMETERS)
-    .answers(&[(200, "The value.", Payload::Bytes), NOT_MODIFIED, REDIRECT])
+    .answers(&[(200, "The value.", BodyKind::Bytes), NOT_MODIFIED, REDIRECT])
     .problems(&[400, 404, 412, 421, 503]);
 
 /// All routes. Those of keys come first: they are the hot path.
@@ -136,13 +136,13 @@ pub(super) const ROUTES: &[Route] = &[
         .summary("Reads a key's version.")
         .access("kv", Need::Read)
         .parameters(READ_PARAMETERS)
-        .answers(&[(200, "The key exists.", Payload::None), NOT_MODIFIED, REDIRECT])
+        .answers(&[(200, "The key exists.", BodyKind::None), NOT_MODIFIED, REDIRECT])
         .problems(GET_KEY.problems),
     route("PUT", "/v1/kv/{key}", "put", Call(kv::put))
         .summary("Stores the body under a key.")
         .writes_key(STORED)
         .parameters(&["key", "ttl", "timeout", "if_match", "if_absent", "route"])
-        .body(Payload::Bytes),
+        .body(BodyKind::Bytes),
     route("DELETE", "/v1/kv/{key}", "delete", Call(kv::delete))
         .summary("Removes a key.")
         .writes_key(REMOVED)
@@ -152,7 +152,7 @@ pub(super) const ROUTES: &[Route] = &[
         .summary("Stores the body under a base64url key.")
         .writes_key(STORED)
         .parameters(&["key64", "ttl", "timeout", "if_match", "if_absent", "route"])
-        .body(Payload::Bytes),
+        .body(BodyKind::Bytes),
     route("DELETE", "/v1/kv", "delete64", Call(kv::delete))
         .summary("Removes a base64url key.")
         .writes_key(REMOVED)
@@ -175,7 +175,7 @@ pub(super) const ROUTES: &[Route] = &[
         .summary("Sends the body to the current subscribers of a channel, at most once.")
         .access("publish", Need::Channel)
         .parameters(&["channel", "timeout"])
-        .body(Payload::Bytes)
+        .body(BodyKind::Bytes)
         .answers(&[ok::<PublishAnswer>("The message was published.")])
         .problems(&[400, 403, 408, 413, 415, 503]),
     route("GET", "/v1/subscribe", "subscribe", Immediate(channels::subscribe))
@@ -231,13 +231,13 @@ pub(super) const ROUTES: &[Route] = &[
         .summary("Streams keys and their values as JSON lines.")
         .access("export", Need::Read)
         .parameters(&["prefix", "export_cursor", "consistency", "max_staleness", "timeout"])
-        .answers(&[(200, "A manifest, keys, and an end marker.", Payload::Lines)])
+        .answers(&[(200, "A manifest, keys, and an end marker.", BodyKind::Lines)])
         .problems(&[400, 503]),
     route("POST", "/v1/import", "import", call!(bulk::import))
         .summary("Imports the keys of an export.")
         .access("import", Need::Write)
         .parameters(&["first_line", "only_absent", "timeout"])
-        .body(Payload::Lines)
+        .body(BodyKind::Lines)
         .answers(&[ok::<ImportAnswer>("All lines are imported.")])
         .problems(&[400, 403, 408, 409, 413, 415, 503, 504, 507]),
     route("POST", "/v1/cluster/init", "init", call!(init::bootstrap))
@@ -321,16 +321,16 @@ pub(super) const ROUTES: &[Route] = &[
     route("GET", "/livez", "livez", View(control::livez))
         .summary("Liveness probe.")
         .access("node", Need::Nothing)
-        .answers(&[(200, "The process is alive.", Payload::Text)]),
+        .answers(&[(200, "The process is alive.", BodyKind::Text)]),
     route("GET", "/readyz", "readyz", View(control::readyz))
         .summary("Readiness probe.")
         .access("node", Need::Nothing)
-        .answers(&[(200, "The node is ready.", Payload::Text)])
+        .answers(&[(200, "The node is ready.", BodyKind::Text)])
         .problems(&[503]),
     route("GET", "/metrics", "metrics", Immediate(control::metrics))
         .summary("Metrics.")
         .access("node", Need::Login)
-        .answers(&[(200, "Text in the requested format.", Payload::Metrics)]),
+        .answers(&[(200, "Text in the requested format.", BodyKind::Metrics)]),
     route("GET", "/openapi.json", "openapi", View(control::openapi))
         .summary("This document.")
         .access("node", Need::Login)

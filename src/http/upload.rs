@@ -22,7 +22,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::body::PolledFrame;
 use super::capacity::{Capacity, VALUES_MAX};
 use super::problem::ErrorCode;
-use super::route::{Payload, Route};
+use super::route::{BodyKind, Route};
 use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
 
 /// Bytes of a body that are not counted.
@@ -72,14 +72,14 @@ impl Upload {
     /// route's maximum.
     pub(super) fn meter(body: &mut Body, route: &Route, capacity: &Capacity) -> Option<Self> {
         let (bytes_max, is_json) = match route.body {
-            Payload::Bytes => (limits::VALUE_BYTES_MAX as u64, false),
-            Payload::Json(_) => (REQUEST_BYTES_MAX, true),
+            BodyKind::Bytes => (limits::VALUE_BYTES_MAX as u64, false),
+            BodyKind::Json(_) => (REQUEST_BYTES_MAX, true),
             // An import is read piece by piece, and has a budget of its own.
-            Payload::Lines
-            | Payload::None
-            | Payload::Text
-            | Payload::Metrics
-            | Payload::Events(_) => return None,
+            BodyKind::Lines
+            | BodyKind::None
+            | BodyKind::Text
+            | BodyKind::Metrics
+            | BodyKind::Events(_) => return None,
         };
         let bytes = body.size_hint().upper().unwrap_or(bytes_max).min(bytes_max);
         if bytes <= if is_json { SMALL_VALUES.into() } else { SMALL_BYTES } {

@@ -26,7 +26,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 
 /// What is spoken on a port.
-pub(crate) trait Protocol: Send + Sync + 'static {
+pub(crate) trait ClientProtocol: Send + Sync + 'static {
     /// Its name in messages.
     const NAME: &str;
 
@@ -39,7 +39,7 @@ pub(crate) trait Protocol: Send + Sync + 'static {
         slot: ConnectionSlot,
     ) -> impl Future<Output = ()> + Send + 'static;
 
-    /// Called at shutdown, after the last call of [`Protocol::serve`].
+    /// Called at shutdown, after the last call of [`ClientProtocol::serve`].
     fn begin_draining(&self) {}
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct AcceptedSocket {
 
 /// A running client port.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct ClientListener {
     protocol: &'static str,
     accepting: Task<()>,
     connections: Arc<ConnectionTable>,
@@ -100,9 +100,9 @@ impl AcceptedSocket {
     }
 }
 
-impl Listener {
+impl ClientListener {
     /// Starts to serve a protocol, spreading its connections over `threads`.
-    pub(crate) fn start<P: Protocol>(
+    pub(crate) fn start<P: ClientProtocol>(
         socket: TcpListener,
         protocol: P,
         tls: Option<Tls>,
@@ -148,7 +148,7 @@ impl Listener {
     }
 }
 
-impl<P: Protocol> Acceptor<P> {
+impl<P: ClientProtocol> Acceptor<P> {
     async fn run(mut self, socket: TcpListener) {
         let mut phase = self.phase.clone();
         loop {

@@ -2,7 +2,7 @@
 //!
 //! All holders of a budget may be waiting for more of it. Each therefore also waits for one of a few
 //! overflow permits, whose holders finish without waiting again. While others wait, a holder must
-//! keep sending or reading: see [`Patience`].
+//! keep sending or reading: see [`StallAllowance`].
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -47,7 +47,7 @@ pub(crate) struct Reservation {
 
 /// How much longer a client that holds memory may keep the node waiting.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience(Duration);
+pub(crate) struct StallAllowance(Duration);
 
 impl MemoryBudget {
     pub(crate) fn new(pool: &Pool, overflows: usize) -> Arc<Self> {
@@ -106,7 +106,7 @@ impl Reservation {
         let budget = Arc::clone(&self.budget);
         let lacking = narrow(permits_for(bytes) - self.permits());
         let from_pool = Arc::clone(&budget.pool.permits).acquire_many_owned(lacking);
-        let _waiting = Waiting::begin(&budget.waiting);
+        let _waiting = WaiterGuard::begin(&budget.waiting);
         tokio::select! {
             biased;
             more = from_pool, if bytes <= budget.pool.bytes => self.add(more.expect("it is never closed")),
@@ -124,7 +124,7 @@ impl Reservation {
     }
 }
 
-impl Patience {
+impl StallAllowance {
     pub(crate) const INITIAL: Self = Self(PATIENCE_MIN);
 
     /// Records that the node waited so long for the client to send or read so many bytes.
@@ -140,16 +140,16 @@ impl Patience {
 }
 
 /// Counts a waiting client for as long as it lives.
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaiterGuard<'a> {
     fn begin(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Relaxed);
         Self(count)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }

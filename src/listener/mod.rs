@@ -1,7 +1,7 @@
 //! What the client ports of all protocols share, from `accept` to close.
 //!
 //! ```text
-//!   accept       the accept loop, socket options, TLS and shutdown; a protocol implements `Protocol`
+//!   accept       the accept loop, socket options, TLS and shutdown, for a `ClientProtocol`
 //!   connections  the connection limit, and the eviction of idle and stalled clients
 //!   responses    the budget for large responses that clients have not read yet
 //!   budget       memory that connections wait for, and how slow its holders may be
@@ -16,8 +16,10 @@ mod draining;
 mod responses;
 mod socket;
 
-pub(crate) use accept::{AcceptedSocket, Listener, Protocol};
-pub(crate) use budget::{MemoryBudget, Patience, Reservation, SMALL_BYTES, STALL_CHECK_INTERVAL};
+pub(crate) use accept::{AcceptedSocket, ClientListener, ClientProtocol};
+pub(crate) use budget::{
+    MemoryBudget, Reservation, SMALL_BYTES, STALL_CHECK_INTERVAL, StallAllowance,
+};
 pub(crate) use connections::{
     CONNECTIONS_MAX, ConnectionSlot, ConnectionState, ConnectionTable, SPARE_CONNECTIONS, WhenFull,
 };

@@ -25,7 +25,7 @@ use steadfast_codec::limits;
 
 use super::clients::{Client, Clients, Disconnected};
 use super::parser::COMMAND_BYTES_MAX;
-use crate::listener::{MemoryBudget, Patience, Reservation, SMALL_BYTES};
+use crate::listener::{MemoryBudget, Reservation, SMALL_BYTES, StallAllowance};
 use crate::memory::Memory;
 
 /// Bytes reserved beyond what a command is known to need: the lengths of its later arguments are still to come.
@@ -59,7 +59,7 @@ pub(super) struct Held {
     blocked: Reservation,
     replies: Reservation,
     overdraft_bytes: usize,
-    patience: Patience,
+    patience: StallAllowance,
 }
 
 impl Capacity {
@@ -104,7 +104,7 @@ impl Held {
             blocked: capacity.parking(),
             replies: Reservation::empty(&capacity.replies),
             overdraft_bytes: 0,
-            patience: Patience::INITIAL,
+            patience: StallAllowance::INITIAL,
         }
     }
 
@@ -209,7 +209,7 @@ impl Held {
     /// Records that the node waited so long for the client to send or read so many bytes.
     pub(super) fn transferred(&mut self, bytes: usize, waited: Duration) {
         if self.is_empty() {
-            self.patience = Patience::INITIAL;
+            self.patience = StallAllowance::INITIAL;
         } else {
             self.patience.record_transfer(bytes, waited);
         }

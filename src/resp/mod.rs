@@ -31,7 +31,7 @@ pub(crate) use self::cluster::Cluster;
 pub(crate) use self::commands::command_rule;
 pub(crate) use self::port::{Port, PortSettings};
 use crate::listener::{
-    AcceptedSocket, ConnectionSlot, ConnectionTable, Protocol, read_through_scratch,
+    AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionTable, read_through_scratch,
 };
 use crate::tls::Stream;
 
@@ -58,7 +58,7 @@ mod wire;
 /// The error for plaintext clients when TLS is required.
 const NOT_WITHOUT_TLS: &[u8] = b"-ERR this node speaks TLS alone: connect with it, as `redis-cli --tls --cacert FILE` does\r\n";
 
-impl Protocol for Port {
+impl ClientProtocol for Port {
     const NAME: &str = "Redis";
 
     fn connections(&self) -> &Arc<ConnectionTable> {
