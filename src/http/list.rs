@@ -28,10 +28,10 @@ use steadfast_raft::node::api::{
 use tokio::time::Instant;
 
 use super::app::{App, Caller};
+use super::kv::{self, ops};
 use super::problem::{ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query, contradictory};
 use super::response::{Handled, json};
-use super::{kv, ops};
 
 /// Bytes of JSON that a key takes beside key and value.
 const ITEM_BYTES: usize = 128;

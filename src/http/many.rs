@@ -11,7 +11,6 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
 use axum::response::Response;
-use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use steadfast_cli::api::header;
 use steadfast_cli::api::many::{
@@ -31,7 +30,7 @@ use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
 use super::app::{App, Caller};
-use super::ops::{self, ParsedOp};
+use super::kv::ops::{self, ParsedOp};
 use super::problem::{self, ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
 use super::response::{Handled, json};
@@ -70,37 +69,30 @@ struct Values {
 
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(super) enum ManyKind {
     Mget,
     Batch,
 }
 
-/// Reads many keys.
-pub(super) fn mget<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(serve(app, request, Kind::Mget))
-}
-
-/// Executes many operations.
-pub(super) fn batch<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(serve(app, request, Kind::Batch))
-}
-
-async fn serve(app: &App, request: Request, kind: Kind) -> Handled {
+/// Reads many keys, or executes many operations.
+pub(super) async fn serve(app: &App, _: &Caller, request: Request, kind: ManyKind) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = parse(&head.uri, &head.headers, kind)?;
     let deadline = started + asked.timeout;
     let body = body::read(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        Kind::Mget => keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect(),
-        Kind::Batch => operations(&body)?,
+        ManyKind::Mget => {
+            keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect()
+        }
+        ManyKind::Batch => operations(&body)?,
     };
     let values = Values::new(app.capacity.responses.values());
     Ok(execute_all(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
 /// Parses the request head.
-fn parse(uri: &Uri, headers: &HeaderMap, kind: Kind) -> Result<Parameters, Box<Problem>> {
+fn parse(uri: &Uri, headers: &HeaderMap, kind: ManyKind) -> Result<Parameters, Box<Problem>> {
     let example = kind.example();
     auth::check_origin(headers)?;
     body::check_json(headers, example)?;
@@ -111,10 +103,10 @@ fn parse(uri: &Uri, headers: &HeaderMap, kind: Kind) -> Result<Parameters, Box<P
         return Err(ErrorCode::BadRoute.with_hint(detail, hint));
     }
     let (known, default): (&[Name], _) = match kind {
-        Kind::Mget => {
+        ManyKind::Mget => {
             (&[Name::Consistency, Name::MaxStaleness, Name::Timeout], limits::READ_TIMEOUT_DEFAULT)
         }
-        Kind::Batch => (&[Name::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
+        ManyKind::Batch => (&[Name::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
     };
     let query = Query::parse(uri, known)?;
     let timeout = query.timeout(default)?;
@@ -216,7 +208,7 @@ impl Values {
     }
 }
 
-impl Kind {
+impl ManyKind {
     fn example(self) -> &'static str {
         match self {
             Self::Mget => MGET_EXAMPLE,
@@ -386,21 +378,21 @@ mod tests {
             read(&target.parse().expect("a target"), headers, kind)
         };
         let stale = "/v1/mget?consistency=stale&timeout=1s";
-        let asked = parse(stale, &json, Kind::Mget).expect("good input");
+        let asked = parse(stale, &json, ManyKind::Mget).expect("good input");
         assert_eq!(
             asked.consistency,
             Consistency::Stale { max_staleness: None, min_applied: None }
         );
-        refused_with(parse("/v1/batch", &HeaderMap::new(), Kind::Batch), 415, "not-json");
+        refused_with(parse("/v1/batch", &HeaderMap::new(), ManyKind::Batch), 415, "not-json");
         let consistency = "/v1/batch?consistency=stale";
-        refused_with(parse(consistency, &json, Kind::Batch), 400, "unknown-parameter");
+        refused_with(parse(consistency, &json, ManyKind::Batch), 400, "unknown-parameter");
         // Before reading, so a client that waits for 100 Continue never sends it.
         let mut large = json.clone();
         large.insert("content-length", (BODY_BYTES_MAX + 1).into());
-        refused_with(parse("/v1/batch", &large, Kind::Batch), 413, "too-large");
+        refused_with(parse("/v1/batch", &large, ManyKind::Batch), 413, "too-large");
         let mut redirect = json;
         redirect.insert("steadfast-route", HeaderValue::from_static("redirect"));
-        refused_with(parse("/v1/mget", &redirect, Kind::Mget), 400, "bad-route");
+        refused_with(parse("/v1/mget", &redirect, ManyKind::Mget), 400, "bad-route");
     }
 
     #[test]

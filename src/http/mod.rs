@@ -12,7 +12,7 @@
 //!   bulk/       export and import
 //!   events/     streaming responses
 //!   control/    bootstrap, status, administration, probes
-//!   head auth query body upload ops          reading requests
+//!   head auth query body upload              reading requests
 //!   metrics     request and process metrics
 //!   app route capacity response problem/     what handlers take and return
 //! ```
@@ -50,7 +50,6 @@ mod list;
 mod many;
 mod metrics;
 mod openapi;
-mod ops;
 mod prefix;
 mod problem;
 mod query;

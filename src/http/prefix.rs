@@ -12,10 +12,11 @@ use steadfast_raft::service::call::{PrefixDeleted, PrefixError};
 use tokio::time::Instant;
 
 use super::app::{App, Caller};
+use super::kv::ops;
 use super::problem::{ErrorCode, RequestKind, request_error};
 use super::query::{Name, Query};
 use super::response::{Handled, json, outcome};
-use super::{auth, body, list, ops};
+use super::{auth, body, list};
 use crate::access::Login;
 
 /// Maximum body size, with room for JSON escapes.

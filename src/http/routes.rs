@@ -26,9 +26,10 @@ use steadfast_state::permissions::Need;
 
 use super::control::{self, cache, init, membership, namespaces, shards, users};
 use super::events::{channels, watch};
+use super::many::{self, ManyKind};
 use super::route::Handler::{self, Call, Immediate, View};
 use super::route::{BodyKind, ResponseSpec, Route, events, json, route};
-use super::{bulk, kv, list, many, prefix};
+use super::{bulk, kv, list, prefix};
 
 /// Makes a [`Handler`] of an async function, which may take one more argument.
 macro_rules! call {
@@ -184,36 +185,36 @@ pub(super) const ROUTES: &[Route] = &[
         .parameters(&["channels", "patterns"])
         .answers(&[(200, "Events.", events::<ChannelEvent>())])
         .problems(&[400, 503]),
-    route("POST", "/v1/incr/{key}", "increment", Call(kv::add))
+    route("POST", "/v1/incr/{key}", "increment", call!(kv::add))
         .summary("Increments a counter.")
         .increments_key()
         .parameters(&["key", "timeout", "if_match", "if_absent", "route"]),
-    route("POST", "/v1/incr", "increment64", Call(kv::add))
+    route("POST", "/v1/incr", "increment64", call!(kv::add))
         .summary("Increments a counter under a base64url key.")
         .increments_key()
         .parameters(&["key64", "timeout", "if_match", "if_absent", "route"]),
-    route("POST", "/v1/txn", "transact", Call(kv::transact))
+    route("POST", "/v1/txn", "transact", call!(kv::transact))
         .summary("Runs an atomic transaction in one slot.")
         .access("txn", Need::Write)
         .parameters(&["timeout", "route"])
         .body(json::<TxnRequest>())
         .answers(&[ok::<TxnAnswer>("It was executed."), REDIRECT])
         .problems(&[400, 403, 408, 409, 413, 415, 421, 422, 503, 504, 507]),
-    route("POST", "/v1/command", "command", Call(kv::command))
+    route("POST", "/v1/command", "command", call!(kv::command))
         .summary("Runs any Redis data command.")
         .access("command", Need::Write)
         .parameters(&["consistency", "max_staleness", "min_revision", "timeout", "route"])
         .body(json::<CommandRequest>())
         .answers(&[ok::<CommandAnswer>("It was executed."), REDIRECT])
         .problems(&[400, 403, 408, 409, 413, 415, 421, 503, 504, 507]),
-    route("POST", "/v1/mget", "mget", Call(many::mget))
+    route("POST", "/v1/mget", "mget", call!(many::serve, ManyKind::Mget))
         .summary("Reads multiple keys independently.")
         .access("mget", Need::Read)
         .parameters(&["consistency", "max_staleness", "timeout", "route_many"])
         .body(json::<MgetRequest>())
         .answers(ITEMS)
         .problems(&[400, 403, 408, 413, 415, 422, 503]),
-    route("POST", "/v1/batch", "batch", Call(many::batch))
+    route("POST", "/v1/batch", "batch", call!(many::serve, ManyKind::Batch))
         .summary("Runs multiple independent operations.")
         .access("batch", Need::Write)
         .parameters(&["timeout", "route_many"])

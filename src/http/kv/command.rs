@@ -16,10 +16,10 @@ use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::permissions::Permission;
 use tokio::time::Instant;
 
-use super::{body, request};
-use crate::http::auth;
+use super::request;
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
 use crate::http::query::{Name, Query};
+use crate::http::{auth, body};
 
 /// Maximum body size, with room for JSON escapes and base64.
 pub(super) const BODY_BYTES_MAX: usize = 8 << 20;

@@ -14,10 +14,10 @@ use steadfast_state::entry::reply::{AbortReason, WriteResult};
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::Instant;
 
-use super::{body, condition, request};
-use crate::http::auth;
+use super::{condition, request};
 use crate::http::problem::ErrorCode;
 use crate::http::query::Name;
+use crate::http::{auth, body};
 
 /// Longest body: six short fields.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 10;
@@ -66,7 +66,7 @@ impl Parameters {
 }
 
 /// Returns what a request asks to add.
-pub(in crate::http) fn increment(key: Key, asked: &IncrRequest) -> Result<Increment, Box<Problem>> {
+pub(super) fn increment(key: Key, asked: &IncrRequest) -> Result<Increment, Box<Problem>> {
     let IncrRequest { by, initial, min, max, ref ttl, renew_ttl } = *asked;
     let (min, max) = (min.map(|it| it.0), max.map(|it| it.0));
     if let (Some(min), Some(max)) = (min, max)

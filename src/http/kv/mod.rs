@@ -24,12 +24,13 @@ mod command;
 mod condition;
 mod incr;
 mod lease;
+pub(super) mod ops;
 mod request;
 mod txn;
 mod wait;
 
 pub(super) use answer::abort_problem;
-pub(super) use incr::{increment, write as write_counted};
+pub(super) use incr::write as write_counted;
 use request::{Operation, Parameters};
 pub(super) use request::{consistency, route, ttl};
 
@@ -58,25 +59,6 @@ pub(super) fn delete<'a>(
     request: Request,
 ) -> BoxFuture<'a, Handled> {
     Box::pin(run_key_request(app, &caller.draining, request, request::delete))
-}
-
-/// Adds to the number under a key.
-pub(super) fn add<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(count(&app.node, request))
-}
-
-/// Executes a transaction.
-pub(super) fn transact<'a>(
-    app: &'a App,
-    _: &'a Caller,
-    request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(run_transaction(&app.node, request))
-}
-
-/// Executes a command.
-pub(super) fn command<'a>(app: &'a App, _: &'a Caller, request: Request) -> BoxFuture<'a, Handled> {
-    Box::pin(run_command(app, request))
 }
 
 async fn run_key_request(
@@ -130,26 +112,29 @@ async fn run_key_request(
     write(&node, command, deadline, &head.uri).await
 }
 
-async fn count(node: &Node, request: Request) -> Handled {
+/// Adds to the number under a key.
+pub(super) async fn add(app: &App, _: &Caller, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = incr::Parameters::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (node.via(asked.route), started + asked.timeout);
+    let (node, deadline) = (app.node.via(asked.route), started + asked.timeout);
     let bytes = body::read(body, incr::BODY_BYTES_MAX, deadline).await?;
     let command = asked.command(&head.headers, &bytes)?;
     write(&node, command, deadline, &head.uri).await
 }
 
-async fn run_transaction(node: &Node, request: Request) -> Handled {
+/// Executes a transaction.
+pub(super) async fn transact(app: &App, _: &Caller, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = txn::Parameters::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (node.via(asked.route), started + asked.timeout);
+    let (node, deadline) = (app.node.via(asked.route), started + asked.timeout);
     let command = txn::parse(&body::read(body, txn::BODY_BYTES_MAX, deadline).await?)?;
     write(&node, command, deadline, &head.uri).await
 }
 
-async fn run_command(app: &App, request: Request) -> Handled {
+/// Executes a command.
+pub(super) async fn command(app: &App, _: &Caller, request: Request) -> Handled {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = command::Parameters::parse(&head.uri, &head.headers)?;

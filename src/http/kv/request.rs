@@ -20,13 +20,12 @@ use steadfast_raft::node::api::{Consistency, Route};
 use steadfast_raft::service::blocking::LeaseTimes;
 use steadfast_state::entry::request::Predicate;
 
-use super::body;
 use super::condition::{self, Versions};
 use super::lease::Fetch;
 use super::wait::Wait;
-use crate::http::auth;
 use crate::http::problem::ErrorCode;
 use crate::http::query::{Name, Query, bad_escape};
+use crate::http::{auth, body};
 
 const READ_PARAMETERS: [Name; 9] = [
     Name::Consistency,

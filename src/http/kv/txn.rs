@@ -15,11 +15,11 @@ use steadfast_raft::node::api::{ResponseHeader, Route};
 use steadfast_state::entry::reply::KeyResult;
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
 
-use super::{body, request};
-use crate::http::auth;
-use crate::http::ops::{self, bad_condition};
+use super::ops::{self, bad_condition};
+use super::request;
 use crate::http::problem::ErrorCode;
 use crate::http::query::{Name, Query};
+use crate::http::{auth, body};
 
 /// Maximum body size, with room for JSON escapes and base64.
 pub(super) const BODY_BYTES_MAX: usize = 8 << 20;

@@ -21,9 +21,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::words::Words;
+use crate::http::body;
 use crate::http::head::BUFFER_BYTES_MAX;
+use crate::http::kv::ops;
 use crate::http::problem::{ErrorCode, RequestKind, request_error};
-use crate::http::{body, ops};
 
 /// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);

@@ -16,14 +16,14 @@ use steadfast_state::entry::increment::IncrementResult;
 use steadfast_state::entry::reply::KeyResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate};
 
-use super::kv;
-use super::problem::ErrorCode;
+use super::{incr, request};
+use crate::http::problem::ErrorCode;
 
 /// An operation's command, and what must hold for its key.
-pub(super) type ParsedOp = (KeyCommand, Option<Predicate>);
+pub(in crate::http) type ParsedOp = (KeyCommand, Option<Predicate>);
 
 /// Reads the operation at `place`.
-pub(super) fn typed(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
+pub(in crate::http) fn typed(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
     match op {
         Op::Get(GetOp { key, key64 }) => {
             self::key(key, key64, &format!("{place}.get")).map(|key| (KeyCommand::Get(key), None))
@@ -33,7 +33,7 @@ pub(super) fn typed(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
             let put = KeyCommand::Put {
                 key: self::key(key, key64, place)?,
                 value: self::value(value, value64, place)?,
-                ttl: ttl.as_deref().map(kv::ttl).transpose().map_err(|it| at(*it, place))?,
+                ttl: ttl.as_deref().map(request::ttl).transpose().map_err(|it| at(*it, place))?,
             };
             Ok((put, precondition(condition.as_ref(), place)?))
         }
@@ -51,12 +51,12 @@ fn increment(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
     let key = self::key(key, key64, place)?;
     let (by, initial) = (by.unwrap_or(Exact(1)), initial.unwrap_or_default());
     let asked = IncrRequest { by, initial, min, max, ttl, renew_ttl };
-    let increment = kv::increment(key, &asked).map_err(|problem| at(*problem, place))?;
+    let increment = incr::increment(key, &asked).map_err(|problem| at(*problem, place))?;
     Ok((KeyCommand::Increment(increment.into()), precondition(condition.as_ref(), place)?))
 }
 
 /// Reads a key that is given as text or as base64url.
-pub(super) fn key(
+pub(in crate::http) fn key(
     text: Option<String>,
     base64: Option<String>,
     place: &str,
@@ -70,7 +70,7 @@ pub(super) fn key(
 }
 
 /// Reads a value that is given as text or as base64url.
-pub(super) fn value(
+pub(in crate::http) fn value(
     text: Option<String>,
     base64: Option<String>,
     place: &str,
@@ -85,7 +85,7 @@ pub(super) fn value(
 }
 
 /// Reads the field `name`, which is given as text or as base64url.
-pub(super) fn bytes(
+pub(in crate::http) fn bytes(
     text: Option<String>,
     base64: Option<String>,
     name: &str,
@@ -116,12 +116,12 @@ fn precondition(must: Option<&Must>, place: &str) -> Result<Option<Predicate>, B
 }
 
 /// Rejects a condition.
-pub(super) fn bad_condition(detail: String, hint: &str) -> Box<Problem> {
+pub(in crate::http) fn bad_condition(detail: String, hint: &str) -> Box<Problem> {
     ErrorCode::BadCondition.with_hint(detail, hint)
 }
 
 /// Returns how many bytes a value takes in JSON, as [`found`] shows it.
-pub(super) fn json_bytes(value: &[u8]) -> usize {
+pub(in crate::http) fn json_bytes(value: &[u8]) -> usize {
     let Ok(text) = str::from_utf8(value) else { return value.len().div_ceil(3) * 4 };
     let escaped = |byte: u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
@@ -138,7 +138,7 @@ fn at(mut problem: Problem, place: &str) -> Box<Problem> {
 }
 
 /// Returns the result of an operation, fit for JSON.
-pub(super) fn result(result: &KeyResult, header: &ResponseHeader) -> OpResult {
+pub(in crate::http) fn result(result: &KeyResult, header: &ResponseHeader) -> OpResult {
     let revision = Exact(header.applied.0);
     let left_ms = |deadline| header.expires_in(deadline).map(|ttl| ttl.0);
     match *result {
@@ -159,7 +159,11 @@ pub(super) fn result(result: &KeyResult, header: &ResponseHeader) -> OpResult {
 }
 
 /// Returns what a read found, fit for JSON.
-pub(super) fn found(value: &[u8], revision: Revision, expires_in_ms: Option<u64>) -> GetResult {
+pub(in crate::http) fn found(
+    value: &[u8],
+    revision: Revision,
+    expires_in_ms: Option<u64>,
+) -> GetResult {
     let (value, value64) = text_or_base64(value);
     let revision = Some(Exact(revision.0));
     GetResult { found: true, value, value64, revision, expires_in_ms }
