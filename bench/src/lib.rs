@@ -13,15 +13,14 @@
 //! ```
 
 use std::ffi::OsString;
-use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use clap::error::ErrorKind as Mistake;
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
-use clap::{Args as _, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, Args as _, CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -93,13 +92,9 @@ enum Command {
 }
 
 impl Args {
-    /// Reads words, the name of this program first.
-    fn read(
-        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
-    ) -> clap::error::Result<Self> {
-        let mut command = tool::without_empty_variables(Self::command());
-        let matches = command.try_get_matches_from_mut(words)?;
-        let mut args = Self::from_arg_matches(&matches)?;
+    /// Rejects the flags of a plain load before a subcommand.
+    fn from_matches(matches: &ArgMatches) -> clap::error::Result<Self> {
+        let mut args = Self::from_arg_matches(matches)?;
         let named = matches.value_source("endpoints");
         // The variable has the HTTP addresses of nodes.
         let by_variable = named == Some(ValueSource::EnvVariable);
@@ -115,13 +110,15 @@ impl Args {
             matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
         };
         let own: Vec<_> = own.get_arguments().map(clap::Arg::get_id).collect();
-        // Only the command that has read words can show its arguments.
+        // Only a built command can show its arguments.
+        let mut command = Self::command();
+        command.build();
         let mut typed = command.get_arguments().filter(|arg| own.contains(&arg.get_id()));
         let what = typed
             .find(is_typed)
             .map(|arg| format!("{arg} does not apply to `{name}`, which has its own flags"));
         drop(typed);
-        what.map_or(Ok(args), |what| Err(command.error(Mistake::ArgumentConflict, what)))
+        what.map_or(Ok(args), |what| Err(command.error(ErrorKind::ArgumentConflict, what)))
     }
 
     /// Does what was asked for. Returns what to exit with.
@@ -169,14 +166,9 @@ fn print(
         Format::Table | Format::Raw => text(),
         Format::Json => serde_json::to_string_pretty(result).expect("names are texts") + "\n",
     };
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-        // The pipe was closed, as by `head`.
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        written => written.map_err(|error| {
-            BenchError::unexpected(format!("the result cannot be printed: {error}"), "try again")
-        }),
-    }
+    tool::write_stdout(text.as_bytes()).map_err(|error| {
+        BenchError::unexpected(format!("the result cannot be printed: {error}"), "try again")
+    })
 }
 
 /// Returns a flag that the first termination signal sets. A second one exits at once.
@@ -195,28 +187,10 @@ fn stop_on_signals() -> Result<Arc<AtomicBool>, BenchError> {
     Ok(stop)
 }
 
-/// Parses the arguments. Prints and exits on errors, help and descriptions.
-fn typed() -> Args {
-    Args::read(std::env::args_os()).unwrap_or_else(|error| {
-        let words_alone = Args::command().mut_args(|arg| arg.env(None::<&str>));
-        let mut error = tool::as_typed(error, words_alone);
-        if let Some(meant) = tool::guess_flag(&error) {
-            tool::correct(&mut error, &meant);
-        }
-        error.exit()
-    })
-}
-
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| word == tool::DESCRIBE) {
-        let description = tool::Description::of(Args::command());
-        return match print(Format::Json, &description, String::new) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(_) => ExitCode::FAILURE,
-        };
-    }
-    let args = typed();
+    let matches = tool::parse_or_exit(Args::command());
+    let args = Args::from_matches(&matches).unwrap_or_else(|error| error.exit());
     // These exec another program, or exit with their parent.
     let is_helper = matches!(args.command, Some(Command::Hold { .. } | Command::Scratch { .. }));
     let ended = if is_helper {
@@ -234,6 +208,17 @@ pub fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Args {
+        /// Reads words, the name of this program first.
+        pub(crate) fn read(
+            words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+        ) -> clap::error::Result<Self> {
+            Self::from_matches(
+                &tool::without_empty_variables(Self::command()).try_get_matches_from(words)?,
+            )
+        }
+    }
 
     #[test]
     fn the_command_line_is_consistent() {

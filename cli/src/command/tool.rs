@@ -4,7 +4,7 @@
 //! ([`find`]), and describes its arguments for shell completion ([`Description`]).
 
 use std::env;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValue, StyledStr};
@@ -54,6 +54,15 @@ pub fn find(name: &str) -> Result<PathBuf, NotFound> {
     programs.find(|program| program.is_file()).ok_or(NotFound { name: name.to_owned(), folder })
 }
 
+/// Writes to standard output. A pipe that was closed, as by `head`, is no error.
+pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written,
+    }
+}
+
 /// What was typed behind `steadfast NAME`, and the options of all commands, wherever they stand.
 #[derive(Debug, clap::Parser)]
 pub struct Line<C: clap::Subcommand> {
@@ -73,30 +82,34 @@ pub struct Line<C: clap::Subcommand> {
 
 impl<C: clap::Subcommand> Line<C> {
     /// Parses the arguments of `steadfast NAME`. Prints and exits on errors, help and descriptions.
-    #[expect(clippy::print_stdout, reason = "as clap does for help")]
     pub fn read(name: &'static str, about: &'static str, help: &'static str) -> Self {
         let command = Self::command().name(name).about(about);
         let command = command.long_about(help).bin_name(format!("steadfast {name}"));
-        if env::args().nth(1).is_some_and(|word| word == DESCRIBE) {
-            let description = serde_json::to_string(&Description::of(command));
-            println!("{}", description.expect("it becomes JSON"));
-            std::process::exit(0);
-        }
-        let matches =
-            hide_global_options(without_empty_variables(command.clone())).try_get_matches();
-        let matches = matches.unwrap_or_else(|error| {
-            let words_alone = hide_global_options(command.mut_args(|arg| arg.env(None::<&str>)));
-            let mut error = as_typed(error, words_alone);
-            if let Some(meant) = guess_flag(&error) {
-                correct(&mut error, &meant);
-            }
-            error.exit()
-        });
+        let matches = parse_or_exit(command);
         let mut line = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         line.names_endpoints = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
         trace(line.verbose, line.globals.no_color);
         line
     }
+}
+
+/// Parses the arguments of a tool. Prints and exits on errors, help and descriptions.
+#[expect(clippy::print_stdout, reason = "as clap does for help")]
+pub fn parse_or_exit(command: clap::Command) -> clap::ArgMatches {
+    if env::args_os().nth(1).is_some_and(|word| word == DESCRIBE) {
+        let description = serde_json::to_string(&Description::of(command));
+        println!("{}", description.expect("it becomes JSON"));
+        std::process::exit(0);
+    }
+    let matches = hide_global_options(without_empty_variables(command.clone())).try_get_matches();
+    matches.unwrap_or_else(|error| {
+        let words_alone = hide_global_options(command.mut_args(|arg| arg.env(None::<&str>)));
+        let mut error = as_typed(error, words_alone);
+        if let Some(meant) = guess_flag(&error) {
+            correct(&mut error, &meant);
+        }
+        error.exit()
+    })
 }
 
 /// Returns the command with empty environment variables treated as unset.
@@ -158,9 +171,9 @@ fn trace(verbose: u8, no_color: bool) {
     let plain = no_color || env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(filter.as_deref().unwrap_or(default)))
-        .with_writer(std::io::stderr)
+        .with_writer(io::stderr)
         .log_internal_errors(false)
-        .with_ansi(!plain && std::io::stderr().is_terminal())
+        .with_ansi(!plain && io::stderr().is_terminal())
         .init();
 }
 

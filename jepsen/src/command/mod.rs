@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use steadfast_cli::command::Globals;
-use steadfast_cli::command::tool::NotFound;
+use steadfast_cli::command::tool::{NotFound, write_stdout};
 use steadfast_cli::exit::Exit;
 
 use crate::history::HistoryError;
@@ -140,11 +140,8 @@ pub(crate) fn say(text: &str) {
 
 /// Prints to standard output. A closed pipe does not change the verdict.
 pub(crate) fn print(text: &str) {
-    let mut stdout = io::stdout().lock();
-    match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {
-        Ok(()) => {}
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-        Err(error) => say(&format!("error: the result cannot be printed: {error}")),
+    if let Err(error) = write_stdout(format!("{text}\n").as_bytes()) {
+        say(&format!("error: the result cannot be printed: {error}"));
     }
 }
 
