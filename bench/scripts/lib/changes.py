@@ -17,7 +17,8 @@ KINDS = {
     "set": ("SADD", "{0}", "SREM {} {}"),
     "zset": ("ZADD", "{0} {0}", "ZREM {} {}"),
 }
-SMALL, LARGE, ROUNDS = 1_000, int(sys.argv[1]), int(sys.argv[2])
+LARGE, ROUNDS = int(sys.argv[1]), int(sys.argv[2])
+SMALL = min(1_000, LARGE // 10)
 server = Redis()
 
 
@@ -61,8 +62,8 @@ for kind, (add, item, _) in KINDS.items():
         for first in range(0, size, SMALL):
             timed([f"{add} {kind}{size} " + " ".join(map(item.format, range(first, first + SMALL)))])
 for kind in KINDS:
-    # A thousand at a time, so that the changes count and not the round trip.
-    rounds = [[timed(list(changes(kind, size, 1_000))) * 1_000 for size in (SMALL, LARGE)] for _ in range(ROUNDS)]
+    # Many at a time, so that the changes count and not the round trip.
+    rounds = [[timed(list(changes(kind, size, SMALL))) * 1e6 / SMALL for size in (SMALL, LARGE)] for _ in range(ROUNDS)]
     small, large = map(statistics.median, zip(*rounds))
     print(f"{kind}: {small:.1f} and {large:.1f} us a change, {large / small:.2f} times")
 
