@@ -1,7 +1,8 @@
 //! Project rules that neither the compiler nor clippy can enforce.
 //!
-//! - *Layers*: which module of `raft/` and which part of the node may use which, who may name
-//!   openraft, sled and axum, and what the state machine must not know of.
+//! - *Imports*: see [`imports`]; and who may name openraft, sled and axum.
+//! - *Determinism*: the state machine uses nothing of `std` that differs between machines.
+//! - *Names*: no three types share one.
 //! - *Randomness*: simulations are deterministic, because nothing in `raft/` uses an unseeded generator.
 //! - *Crates*: who depends on whom.
 //! - *Sizes*: lines of a file and of a function.
@@ -11,70 +12,24 @@
 //! A rule is a function from one file to its complaints, so each is tested on a small bad input. Code is searched by
 //! words: comments do not count, nor do tests where it says so.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 mod documents;
+mod imports;
 
 /// Most lines of a file, tests not counted.
 const FILE_LINES_MAX: usize = 800;
 /// Most lines of a function, its signature and closing brace included.
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Each module of `raft/src`, from the bottom up, and the modules that it may use.
-const LAYERS: &[(&str, &str)] = &[
-    ("limits", ""),
-    ("mutant", ""),
-    ("types", "limits"),
-    ("runtime", ""),
-    ("clock", ""),
-    ("disk", "limits mutant"),
-    ("net", "limits"),
-    ("codec", "limits types"),
-    ("command", "codec limits types"),
-    ("data", "codec command limits types"),
-    ("state", "codec command data limits types"),
-    ("script", "command data limits types"),
-    ("wal", "codec disk limits mutant runtime types"),
-    ("snapshot", "codec disk limits mutant types"),
-    ("transport", "codec limits net runtime types"),
-    (
-        "shard",
-        "clock codec command data limits mutant runtime script snapshot state transport types wal",
-    ),
-    (
-        "node",
-        "clock codec command data disk limits mutant net runtime script shard snapshot state transport types wal",
-    ),
-];
-
-/// The parts of `raft/src/node` from the bottom up, each with the name of the field that holds it.
-const NODE_PARTS: &[(&str, &str)] = &[
-    ("api", ""),
-    ("placement", ""),
-    ("directory", "directory"),
-    ("context", "ctx"),
-    ("access", ""),
-    ("replicas", "replicas"),
-    ("leaders", "leaders"),
-    ("routing", "router"),
-    ("status", "monitor"),
-    ("membership", "membership"),
-    ("bootstrap", "bootstrap"),
-    ("feed", "feed"),
-    ("channels", "channels"),
-    ("commands", "scripts"),
-    ("dispatch", ""),
-    ("lifecycle", "writer"),
-];
-
 /// Crates that only some of our code may name: the crate, and where.
 const CONFINED_CRATES: &[(&str, &[&str])] = &[
-    ("openraft", &["raft/src/shard/"]),
-    ("openraft_rt", &["raft/src/shard/", "raft/src/runtime/"]),
-    ("openraft_rt_tokio", &["raft/src/runtime/"]),
+    ("openraft", &["raft/src/replica/"]),
+    ("openraft_rt", &["raft/src/replica/", "raft/src/sys/runtime/"]),
+    ("openraft_rt_tokio", &["raft/src/sys/runtime/"]),
     ("sled", &["raft/src/snapshot/sled"]),
     ("axum", &["src/http/", "bench/examples/"]),
     ("steadfast_jepsen", &["src/bin/", "jepsen/"]),
@@ -84,32 +39,18 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
 /// Names that use or depend on an unseeded generator: simulations must be deterministic.
 const CHANCES: &[&str] = &["HashMap", "HashSet", "RandomState", "ThreadRng", "thread_rng", "rng()"];
 
-/// What the state machine must not use, because replicas must agree (D4).
-const IMPURE_WORDS: &[&str] = &[
-    "async",
-    "await",
-    "tokio",
-    "tracing",
-    "openraft",
-    "sled",
-    "clock",
-    "Clock",
-    "SystemTime",
-    "Instant",
-    "rand",
-    "getrandom",
-    "HashMap",
-    "HashSet",
-];
+/// What the state machine must not use of `std`, because replicas must agree. Its manifest keeps the rest out.
+const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "RandomState"];
 
-/// The crates of the workspace that depend on one another: who, on whom.
+/// The crates of the workspace, and those of them that each may depend on, without `steadfast-`.
 const CRATE_EDGES: &[(&str, &str)] = &[
-    ("steadfast", "steadfast-cli"),
-    ("steadfast", "steadfast-raft"),
-    ("steadfast", "steadfast-jepsen"),
-    ("steadfast", "steadfast-bench"),
-    ("steadfast-jepsen", "steadfast-cli"),
-    ("steadfast-bench", "steadfast-cli"),
+    ("steadfast", "bench cli codec jepsen lua raft state"),
+    ("steadfast-bench", "cli"),
+    ("steadfast-cli", "rdb"),
+    ("steadfast-jepsen", "cli"),
+    ("steadfast-lua", "codec state"),
+    ("steadfast-raft", "codec lua state"),
+    ("steadfast-state", "codec rdb"),
 ];
 
 /// A file of the repository.
@@ -142,115 +83,25 @@ impl Source {
         let lines = self.product().lines().enumerate();
         lines.map(|(i, line)| (i + 1, line.split("//").next().unwrap_or_default()))
     }
-
-    /// The module of `raft/` that the file is part of.
-    fn layer(&self) -> Option<&str> {
-        let path = self.path.strip_prefix("raft/src/")?;
-        let name = path.split('/').next()?.trim_end_matches(".rs");
-        (name != "lib").then_some(name)
-    }
 }
 
-/// A module of `raft/` uses only those that its line in [`LAYERS`] names.
-fn layers(source: &Source) -> Vec<String> {
-    let Some(layer) = source.layer() else { return Vec::new() };
-    let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == layer) else {
-        return vec![format!("{}: `{layer}` has no place in LAYERS", source.path)];
-    };
-    let mut complaints = Vec::new();
-    for (number, line) in source.code() {
-        for path in line.split("crate::").skip(1) {
-            let used = path.split(|c: char| !is_word(c)).next().unwrap_or_default();
-            if used != layer && !allowed.split(' ').any(|name| name == used) {
-                let path = &source.path;
-                complaints.push(format!("{path}:{number}: `{layer}` must not use `{used}`"));
-            }
-        }
-    }
-    complaints
-}
-
-/// A part of the node uses only those before it in [`NODE_PARTS`], by path or through `Inner`. Only
-/// the topmost two add methods to `Inner`, which every part could call.
-fn node_parts(source: &Source) -> Vec<String> {
-    let Some(path) = source.path.strip_prefix("raft/src/node/") else { return Vec::new() };
-    let part = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-    if part == "mod" || source.is_test() {
-        return Vec::new();
-    }
-    let Some(at) = NODE_PARTS.iter().position(|(name, _)| *name == part) else {
-        return vec![format!("{}: `{part}` has no place in NODE_PARTS", source.path)];
-    };
-    let up = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
-    let paths = [&up, "crate::node::"].map(|way| named_behind(source.product(), way)).concat();
-    // Without line breaks, for rustfmt splits chains of fields.
-    let code: String = source.code().map(|(_, line)| line.trim()).collect();
-    let fields = named_behind(&code, "inner.");
-    let above = NODE_PARTS[at + 1..].iter();
-    let used = above.filter(|(name, field)| paths.contains(name) || fields.contains(field));
-    let mut complaints: Vec<_> =
-        used.map(|(name, _)| format!("{}: `{part}` must not use `{name}`", source.path)).collect();
-    if at + 2 < NODE_PARTS.len() && code.contains("impl Inner") {
-        complaints.push(format!("{}: methods belong to the part, not to `Inner`", source.path));
-    }
-    complaints
-}
-
-/// Sibling modules have no dependency cycles, so each can be read without those above it.
-fn siblings(folder: &str, sources: &[Source]) -> Vec<String> {
-    let mut uses: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+/// A type's name says what it is without its module. Two may share one, such as a type and its form on the wire.
+fn shared_type_names(sources: &[Source]) -> Vec<String> {
+    let mut files: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for source in sources {
-        let Some(path) = source.path.strip_prefix(folder) else { continue };
-        let module = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-        if module == "mod" || source.is_test() {
-            continue;
-        }
-        let depth = path.trim_end_matches("/mod.rs").split('/').count();
-        let parent = folder.trim_start_matches("raft/src/").replace('/', "::");
-        let ways = ["super::".repeat(depth), format!("crate::{parent}")];
-        let used = ways.iter().flat_map(|way| named_behind(source.product(), way));
-        uses.entry(module).or_default().extend(used.filter(|used| *used != module));
-    }
-    // A module that needs none of the others is in no cycle, nor is one that only such modules need.
-    loop {
-        let left: BTreeSet<&str> = uses.keys().copied().collect();
-        let needed: BTreeSet<&str> = uses.values().flatten().copied().collect();
-        uses.retain(|module, used| !used.is_disjoint(&left) && needed.contains(module));
-        if uses.len() == left.len() {
-            break;
-        }
-    }
-    uses.keys().map(|module| format!("{folder}{module}: in a circle with others here")).collect()
-}
-
-/// Returns the names that follow a path, alone or in braces.
-fn named_behind<'a>(text: &'a str, way: &str) -> Vec<&'a str> {
-    let mut names = Vec::new();
-    for (at, _) in text.match_indices(way) {
-        let line = text[..at].rsplit('\n').next().unwrap_or_default();
-        if line.contains("//") || line.ends_with("super::") {
-            continue;
-        }
-        let rest = &text[at + way.len()..];
-        let Some(list) = rest.strip_prefix('{') else {
-            names.extend(rest.split(|c| !is_word(c)).next());
-            continue;
-        };
-        let (mut depth, mut start) = (0, 0);
-        for (i, c) in list.char_indices() {
-            if depth == 0 && matches!(c, ',' | '}') {
-                names.extend(list[start..i].trim().split(|c| !is_word(c)).next());
-                start = i + 1;
-            }
-            match c {
-                '{' => depth += 1,
-                '}' if depth == 0 => break,
-                '}' => depth -= 1,
-                _ => {}
+        // An associated type is indented, and has its name from its trait.
+        for line in source.text.lines().filter(|line| !line.contains("  type ")) {
+            let mut words = line.trim().split(' ').skip_while(|word| word.starts_with("pub"));
+            if let (Some("struct" | "enum" | "trait" | "type"), Some(rest)) =
+                (words.next(), words.next())
+            {
+                let name = rest.split(|c| !is_word(c)).next().unwrap_or_default();
+                files.entry(name).or_default().push(&source.path);
             }
         }
     }
-    names
+    files.retain(|name, files| 2 < files.len() && !matches!(*name, "" | "Error"));
+    files.iter().map(|(name, files)| format!("`{name}` is declared in {files:?}")).collect()
 }
 
 /// A confined crate is named only where [`CONFINED_CRATES`] says.
@@ -269,7 +120,7 @@ fn confined_crates(source: &Source) -> Vec<String> {
 
 /// The state machine is a pure function of its log.
 fn pure_state(source: &Source) -> Vec<String> {
-    if !matches!(source.layer(), Some("data" | "state")) {
+    if !source.path.starts_with("raft/state/src/") {
         return Vec::new();
     }
     let mut complaints = Vec::new();
@@ -283,7 +134,7 @@ fn pure_state(source: &Source) -> Vec<String> {
 
 /// In `raft/`, randomness is an input (decision 16): only the module `runtime` may use other sources.
 fn seeded(source: &Source) -> Vec<String> {
-    if source.layer().is_none_or(|layer| layer == "runtime") {
+    if !source.path.starts_with("raft/") || source.path.starts_with("raft/src/sys/runtime/") {
         return Vec::new();
     }
     let mut complaints = Vec::new();
@@ -306,7 +157,7 @@ fn seeded(source: &Source) -> Vec<String> {
 
 /// The wall clock is read in one place only.
 fn one_clock(source: &Source) -> Vec<String> {
-    if source.path == "raft/src/clock.rs" {
+    if source.path == "raft/src/sys/clock.rs" {
         return Vec::new();
     }
     let reads = source.code().filter(|(_, line)| has_word(line, "SystemTime"));
@@ -387,9 +238,12 @@ fn crate_graph(metadata: &serde_json::Value) -> Vec<String> {
     for package in packages {
         let name = package["name"].as_str().expect("a package has a name");
         let dependencies = package["dependencies"].as_array().expect("cargo lists dependencies");
-        let on: Vec<&str> = dependencies.iter().filter_map(|one| one["name"].as_str()).collect();
+        let linked = dependencies.iter().filter(|one| one["kind"] != "dev");
+        let on: Vec<&str> = linked.filter_map(|one| one["name"].as_str()).collect();
+        let allowed =
+            CRATE_EDGES.iter().find(|(user, _)| *user == name).map_or("", |edges| edges.1);
         for other in on.into_iter().filter(|other| names.contains(other)) {
-            if !CRATE_EDGES.contains(&(name, other)) {
+            if !has_word(allowed, other.trim_start_matches("steadfast-")) {
                 complaints.push(format!("{name} must not depend on {other}"));
             }
         }
@@ -471,21 +325,8 @@ fn check(complaints: impl IntoIterator<Item = String>) {
 }
 
 #[test]
-fn modules_use_only_what_lies_below_them() {
-    check(sources(".rs").iter().flat_map(layers));
-}
-
-#[test]
-fn modules_of_node_and_shard_do_not_need_each_other() {
-    let sources = sources(".rs");
-    let parts = NODE_PARTS.iter().map(|(part, _)| format!("raft/src/node/{part}/"));
-    let folders = parts.chain(["raft/src/node/", "raft/src/shard/"].map(String::from));
-    check(folders.flat_map(|folder| siblings(&folder, &sources)));
-}
-
-#[test]
-fn parts_of_the_node_use_only_those_below_them() {
-    check(sources(".rs").iter().flat_map(node_parts));
+fn no_three_types_share_a_name() {
+    check(shared_type_names(&sources(".rs")));
 }
 
 #[test]
@@ -532,37 +373,10 @@ mod bite {
     }
 
     #[test]
-    fn siblings_bite() {
-        let found = |texts: [&str; 3]| {
-            let paths = ["raft/src/shard/a.rs", "raft/src/shard/b/mod.rs", "raft/src/shard/c.rs"];
-            let sources = paths.iter().zip(texts).map(|(path, text)| Source::new(path, text));
-            siblings("raft/src/shard/", &sources.collect::<Vec<_>>()).len()
-        };
-        assert_eq!(found(["use super::b::X;", "use super::{Y, a::{self, Z}, c};", ""]), 2);
-        assert_eq!(found(["crate::shard::b::x()", "use super::c;", "use super::a;"]), 3);
-        assert_eq!(
-            found(["use super::b::X;", "use super::c; // super::a", "use super::Shard;"]),
-            0
-        );
-    }
-
-    #[test]
-    fn layers_bite() {
-        let wal = "raft/src/wal/mod.rs";
-        bites(layers, wal, "use crate::shard::Shard;", "use crate::disk::Disk;");
-        bites(layers, wal, "use crate::{disk, shard};", "use crate::wal::Log; // crate::shard");
-        assert_eq!(layers(&Source::new("raft/src/manager.rs", "")).len(), 1);
-        assert_eq!(layers(&Source::new("raft/src/wal/tests.rs", "use crate::node;")), [""; 0]);
-    }
-
-    #[test]
-    fn node_parts_bite() {
-        let (top, file) = ("raft/src/node/routing/mod.rs", "raft/src/node/routing/router.rs");
-        bites(node_parts, top, "use super::status::Monitor;", "use super::leaders::Leaders;");
-        bites(node_parts, file, "use crate::node::{Node, feed};", "use super::status;");
-        bites(node_parts, file, "self.inner\n    .monitor.x()", "self.inner.replicas.all()");
-        bites(node_parts, file, "impl Inner {}", "impl Router {}");
-        assert_eq!(node_parts(&Source::new("raft/src/node/manager.rs", "")).len(), 1);
+    fn a_name_of_three_types_is_reported() {
+        let count = |text| shared_type_names(&[Source::new("src/a.rs", text)]).len();
+        assert_eq!(count("pub struct A;\n  enum A {}\npub(crate) type A<T> = T;"), 1);
+        assert_eq!(count("struct A;\nenum A {}\n    type A = u8;\n// struct A"), 0);
     }
 
     #[test]
@@ -575,9 +389,8 @@ mod bite {
 
     #[test]
     fn purity_bites() {
-        let state = "raft/src/state/mod.rs";
+        let state = "raft/state/src/machine/mod.rs";
         bites(pure_state, state, "let m: HashMap<K, V>;", "let m: OrdMap<K, V>;");
-        bites(pure_state, state, "async fn apply() {}", "fn apply() {} // never async");
         bites(one_clock, "src/server.rs", "SystemTime::now()", "clock.wall_ms()");
     }
 

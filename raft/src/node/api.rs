@@ -16,7 +16,7 @@ pub use crate::replica::read::scan::{ItemPage, Listed, Scan, ScanPage};
 pub use crate::replica::response::{Found, Guarantee, ResponseHeader, ShardResponse, Stages};
 use crate::sys::net::Address;
 use crate::transport::exchange::ReplicaFacts;
-pub use crate::transport::peer::Unreachable;
+pub use crate::transport::peer_state::Unreachable;
 
 /// What a read asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

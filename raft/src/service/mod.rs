@@ -4,6 +4,7 @@
 //! modules are what clients can ask.
 
 pub mod access;
+mod admin;
 pub mod blocking;
 pub mod call;
 pub mod cursors;
@@ -14,6 +15,7 @@ pub mod pubsub;
 pub(crate) mod scan;
 pub(crate) mod scripts;
 pub(crate) mod settings;
+mod status;
 pub mod views;
 pub mod walk;
 pub mod watch;

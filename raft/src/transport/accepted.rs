@@ -15,16 +15,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::dialled::{
-    End, GOODBYE_TIMEOUT, check_newest, hang_up, is_end, report, say_goodbye, silent,
-};
+use super::closing::{End, GOODBYE_TIMEOUT, hang_up, say_goodbye};
+use super::dialled::{check_newest, is_end, report, silent};
 use super::exchange::{self, Exchange};
 use super::frame::{
     ANSWER, BODY_BYTES_MAX, Frame, FrameReader, GO_AWAY, GOODBYE, Kind, Outgoing, REFUSED, Reason,
     Refused,
 };
-use super::handshake::{self, Caller, Hello, Member, Message, Purpose, RefusalMessage};
-use super::peer::{Newest, PeerState};
+use super::handshake::{self, Caller};
+use super::hello::{self, Hello, Member, Message, Purpose, RefusalMessage};
+use super::peer_state::{Newest, PeerState};
 use super::refusal::{Code, Refusal};
 use super::{Incoming, Inner};
 use crate::sys::net::{Address, Listener, Stream};
@@ -129,7 +129,7 @@ async fn shake(inner: &Inner, stream: &mut Stream) -> Result<Hello, End> {
         Err(End::Closing(refusal)) => {
             // Unauthenticated, so it learns the reason and nothing else.
             let refusing = RefusalMessage { member: None, refusal: refusal.clone() };
-            handshake::send(&mut stream.writer, &Message::Refusal(refusing)).await?;
+            hello::send(&mut stream.writer, &Message::Refusal(refusing)).await?;
             return Err(closed(stream, refusal).await);
         }
         Err(end) => return Err(end),
@@ -157,7 +157,7 @@ async fn closed(stream: &mut Stream, refusal: Refusal) -> End {
     End::Closing(refusal)
 }
 
-fn judge_caller(inner: &Inner, own: &handshake::PeerInfo, hello: &Hello) -> Result<(), Refusal> {
+fn judge_caller(inner: &Inner, own: &hello::PeerInfo, hello: &Hello) -> Result<(), Refusal> {
     let node = hello.presented.member.map(|member| member.node);
     let known = node.is_some_and(|node| inner.known(node).is_some());
     // A node with a stale map must accept members that it does not know yet, as Raft requires.

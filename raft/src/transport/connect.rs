@@ -19,12 +19,12 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Boot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::Inner;
-use super::dialled::{End, say_goodbye};
+use super::closing::{End, say_goodbye};
 use super::frame::{FrameReader, Outgoing};
-use super::handshake::{self, Hello, Member, PeerInfo, Purpose};
-use super::peer::PeerState;
+use super::hello::{Hello, Member, PeerInfo, Purpose};
+use super::peer_state::PeerState;
 use super::refusal::{Code, Refusal};
+use super::{Inner, handshake};
 use crate::sys::net::{Address, Stream};
 
 /// A stream to an authenticated peer.

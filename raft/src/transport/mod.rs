@@ -62,18 +62,22 @@ pub mod refusal;
 pub mod token;
 
 mod accepted;
+mod closing;
 mod connect;
 mod dialled;
+pub mod hello;
 mod non_member;
+pub mod peer_state;
 #[cfg(test)]
 mod tests;
 
-use dialled::End;
+use closing::End;
 use exchange::{Exchange, SeenAddress};
 use frame::{Kind, Refused};
-use handshake::PeerInfo;
+use hello::PeerInfo;
 pub use non_member::{AskError, CLIENT_PORT};
-use peer::{Peer, PeerState};
+use peer::Peer;
+use peer_state::PeerState;
 use refusal::Refusal;
 use token::Token;
 

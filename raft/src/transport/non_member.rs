@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, NodeId};
 
-use super::dialled::{self, End};
+use super::closing::End;
 use super::frame::{Kind, Refused};
-use super::handshake::{Hello, PeerInfo, Purpose};
+use super::hello::{Hello, PeerInfo, Purpose};
 use super::link::{Link, NoAnswer, NotSent};
-use super::peer::PeerState;
+use super::peer_state::PeerState;
 use super::refusal::{Code, Refusal};
-use super::{Transport, connect};
+use super::{Transport, connect, dialled};
 use crate::sys::net::Address;
 
 /// The error for an address that speaks HTTP.

@@ -25,12 +25,9 @@ use sha2::Sha256;
 use steadfast_codec::limits;
 use subtle::ConstantTimeEq;
 
-use super::handshake::Message;
+use super::hello::{MAC_BYTES, Message};
 use super::refusal::{Code, Refusal};
 use crate::sys::net::Nonce;
-
-/// Bytes of a MAC.
-pub(super) const MAC_BYTES: usize = 32;
 
 /// A secret. The default is none.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -25,17 +25,10 @@ use steadfast_codec::limits;
 use steadfast_codec::types::GroupId;
 
 use super::LogEntry;
-use super::batch::{HEADER_BYTES, Header, Secret, SegmentId};
+use super::batch::{HEADER_BYTES, Header, SegmentId};
 use super::index::{BatchAt, Index};
 use super::record::find_entries;
-use super::segment::SegmentFile;
-
-/// A segment in use.
-#[derive(Debug)]
-pub(super) struct LiveSegment {
-    pub(super) file: SegmentFile,
-    pub(super) secret: Secret,
-}
+use super::segment::LiveSegment;
 
 /// What the log holds, and the files that hold it.
 #[derive(Debug, Default)]

@@ -14,18 +14,16 @@
 //! segment in bytes, 8; then come records, as in every other batch. Zeros pad a batch to its
 //! length.
 
-use crc32fast::Hasher;
 use steadfast_codec::types::{Boot, DirectoryId, Sequence};
 use steadfast_codec::{Encode, LittleEndian, Source, layout};
 
 use super::record::Record;
+use super::secret::{SECRET_BYTES, Secret};
 
 /// The unit of lengths on disk, and the grid on which recovery looks for headers.
 pub(super) const BLOCK_BYTES: usize = 4096;
 /// Bytes of a batch header.
 pub(super) const HEADER_BYTES: usize = 88;
-/// Bytes of a secret.
-const SECRET_BYTES: usize = 16;
 /// Bytes of a head's payload before its records: the secret and the length of the segment.
 pub(super) const HEAD_BYTES: usize = SECRET_BYTES + 8;
 /// How every header begins; the version of the format follows.
@@ -41,27 +39,6 @@ impl SegmentId {
     /// Returns the segment that comes after this one.
     pub(super) fn next(self) -> Self {
         Self(self.0 + 1)
-    }
-}
-
-/// The random number that seeds all checksums of a segment, so that neither a crafted value nor bytes left by an
-/// earlier use of the file can be mistaken for one of its batches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Secret(pub(super) [u8; SECRET_BYTES]);
-
-impl Secret {
-    /// Draws a secret.
-    pub(super) fn random() -> std::io::Result<Self> {
-        let mut bytes = [0; SECRET_BYTES];
-        getrandom::fill(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
-        Ok(Self(bytes))
-    }
-
-    fn crc(self, bytes: &[u8]) -> u32 {
-        let mut hasher = Hasher::new();
-        hasher.update(&self.0);
-        hasher.update(bytes);
-        hasher.finalize()
     }
 }
 
@@ -91,7 +68,6 @@ pub(super) struct Header {
 }
 
 layout!(struct SegmentId { 0 });
-layout!(struct Secret { 0 });
 layout!(struct Header {
     directory, segment, offset, boot, sequence, synced, first, blocks, len, payload_crc,
 });

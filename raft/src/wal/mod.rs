@@ -55,6 +55,7 @@ mod index;
 mod opening;
 mod record;
 mod recovery;
+mod secret;
 mod segment;
 mod space;
 mod tail;

@@ -2,22 +2,20 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Boot, DirectoryId, GroupId, LogPosition, Sequence};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::archive::{self, Archive, LiveSegment};
-use super::batch::{
-    BLOCK_BYTES, BatchBuffer, HEADER_BYTES, Header, Secret, SegmentId, head_secret,
-};
+use super::archive::{self, Archive};
+use super::batch::{BLOCK_BYTES, BatchBuffer, HEADER_BYTES, Header, SegmentId, head_secret};
 use super::group::{Shared, Wal};
 use super::group_cache::{GroupCache, GroupCaches};
-use super::recovery::{End, Recovery};
-use super::segment::{SegmentFile, Segments};
+use super::recovery::{End, Recovery, read};
+use super::secret::Secret;
+use super::segment::{LiveSegment, Segments, failed, open_file};
 use super::space::{Gauges, Pressure, SegmentLimits};
 use super::tail::Tail;
 use super::writer::Writer;
@@ -80,11 +78,6 @@ fn handles(tail: Tail, pressure: Pressure, thread: Thread) -> (Wal, Writer) {
         readers: Semaphore::new(limits::LOG_READERS_MAX),
     });
     (wal, writer)
-}
-
-pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
-    let path = path.to_owned();
-    move |source| WalError::Io { action, path, source }
 }
 
 /// Creates an empty log.
@@ -173,20 +166,6 @@ fn new_tail(
         buffer: BatchBuffer::default(),
         is_owed: false,
     }
-}
-
-pub(super) fn open_file(place: &Place, path: PathBuf) -> Result<SegmentFile, WalError> {
-    let file = place.disk.open(&path).map_err(failed("open", &path))?;
-    let bytes = file.len_bytes().map_err(failed("examine", &path))?;
-    Ok(SegmentFile { path, file, bytes })
-}
-
-/// Returns all bytes of a file, whose length a segment bounds.
-pub(super) fn read(file: &SegmentFile) -> Result<Bytes, WalError> {
-    let mut bytes = vec![0; usize::try_from(file.bytes).expect("a segment fits in memory")];
-    let len = file.file.read_at(&mut bytes, 0).map_err(failed("read", &file.path))?;
-    bytes.truncate(len);
-    Ok(bytes.into())
 }
 
 /// The log of a stopped node.

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{GroupId, LogPosition, Vote};
 use steadfast_codec::{Decode, DecodeError, Encode, LittleEndian, Sink, Source, layout};
 
-use super::batch::Secret;
+use super::secret::Secret;
 use super::{LogEntry, Payload};
 
 /// What the log holds of a group besides its entries.

@@ -12,14 +12,13 @@ use bytes::Bytes;
 use steadfast_codec::types::Sequence;
 use steadfast_codec::{LittleEndian, Source};
 
-use super::archive::LiveSegment;
 use super::batch::{
-    BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, Header, MAGIC, Secret, SegmentId, VERSION, head_secret,
+    BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, Header, MAGIC, SegmentId, VERSION, head_secret,
 };
 use super::index::{BatchAt, Index};
-use super::opening::{failed, open_file, read};
 use super::record::{Record, records};
-use super::segment::{SegmentFile, Segments};
+use super::secret::Secret;
+use super::segment::{LiveSegment, SegmentFile, Segments, failed, open_file};
 use super::{Place, WalConfig, WalError};
 use crate::mutant::Mutant;
 
@@ -330,4 +329,12 @@ impl End {
 /// Returns whether b can come right after a, wherever they lie.
 fn follows(a: &Header, b: &Header) -> bool {
     b.sequence.0 == a.sequence.0 + 1 && a.boot <= b.boot
+}
+
+/// Returns all bytes of a file, whose length a segment bounds.
+pub(super) fn read(file: &SegmentFile) -> Result<Bytes, WalError> {
+    let mut bytes = vec![0; usize::try_from(file.bytes).expect("a segment fits in memory")];
+    let len = file.file.read_at(&mut bytes, 0).map_err(failed("read", &file.path))?;
+    bytes.truncate(len);
+    Ok(bytes.into())
 }

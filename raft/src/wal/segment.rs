@@ -11,7 +11,8 @@ use std::sync::{Arc, LazyLock};
 use steadfast_codec::limits;
 use tokio::time::Instant;
 
-use super::archive::LiveSegment;
+use super::secret::Secret;
+use super::{Place, WalError};
 use crate::sys::disk::{Disk, DiskFile, Space, is_full, is_passing};
 
 /// A file that holds, or may hold, a segment.
@@ -215,4 +216,22 @@ impl Segments {
     fn give_up(&mut self) -> io::Result<()> {
         self.filling.take().map_or(Ok(()), |filling| self.remove(&filling.path))
     }
+}
+
+/// A segment in use.
+#[derive(Debug)]
+pub(super) struct LiveSegment {
+    pub(super) file: SegmentFile,
+    pub(super) secret: Secret,
+}
+
+pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
+    let path = path.to_owned();
+    move |source| WalError::Io { action, path, source }
+}
+
+pub(super) fn open_file(place: &Place, path: PathBuf) -> Result<SegmentFile, WalError> {
+    let file = place.disk.open(&path).map_err(failed("open", &path))?;
+    let bytes = file.len_bytes().map_err(failed("examine", &path))?;
+    Ok(SegmentFile { path, file, bytes })
 }

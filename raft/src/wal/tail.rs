@@ -10,11 +10,12 @@ use steadfast_codec::types::{Boot, DirectoryId, Sequence};
 use tokio::time::Instant;
 
 use super::WalConfig;
-use super::archive::{self, Archive, LiveSegment};
-use super::batch::{BatchBuffer, HEAD_BYTES, HEADER_BYTES, Header, Secret, SegmentId};
+use super::archive::{self, Archive};
+use super::batch::{BatchBuffer, HEAD_BYTES, HEADER_BYTES, Header, SegmentId};
 use super::index::BatchAt;
 use super::record::{Record, STATE_BYTES_MAX};
-use super::segment::Segments;
+use super::secret::Secret;
+use super::segment::{LiveSegment, Segments};
 use super::space::{Gauges, Pressure, SegmentLimits, pressure};
 use crate::mutant::Mutant;
 

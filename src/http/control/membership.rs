@@ -358,7 +358,7 @@ mod tests {
     use steadfast_codec::types::{LogTime, ShardId};
     use steadfast_raft::cluster::membership::changes::Already;
     use steadfast_raft::cluster::placement::plan::{Blocked, Plan};
-    use steadfast_state::entry::meta::Addresses;
+    use steadfast_state::entry::membership::Addresses;
     use steadfast_state::machine::meta::OperationRecord;
 
     use super::*;

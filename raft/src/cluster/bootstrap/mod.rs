@@ -20,7 +20,8 @@ use std::sync::Arc;
 use rand::RngExt;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, Epoch, NodeId};
-use steadfast_state::entry::meta::{self, Addresses, MetaCommand, Phase};
+use steadfast_state::entry::membership::Addresses;
+use steadfast_state::entry::meta::{self, MetaCommand, Phase};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
@@ -31,7 +32,6 @@ use crate::node::context::{Context, RoutingTable};
 use crate::node::directory::identity::ClaimError;
 use crate::node::replicas::Replicas;
 use crate::routing::Router;
-use crate::service::Node;
 use crate::sys::net::Address;
 use crate::sys::runtime;
 use crate::transport::bootstrap::{Claim, Release, Verdict};
@@ -51,17 +51,6 @@ pub(crate) struct Bootstrap {
 /// Held while bootstrapping through this node or releasing it.
 type Turn = OwnedMutexGuard<()>;
 
-impl Node {
-    /// Creates a cluster of the listed nodes, which include this one, or resumes an earlier call.
-    pub async fn init(
-        &self,
-        request: InitRequest,
-        deadline: Instant,
-    ) -> Result<InitAnswer, InitError> {
-        self.inner.bootstrap.init(request, deadline).await
-    }
-}
-
 impl Bootstrap {
     pub(crate) fn new(
         ctx: Arc<Context>,
@@ -72,7 +61,11 @@ impl Bootstrap {
         Self { ctx, replicas, router, membership, turn: Arc::default() }
     }
 
-    async fn init(&self, request: InitRequest, deadline: Instant) -> Result<InitAnswer, InitError> {
+    pub(crate) async fn init(
+        &self,
+        request: InitRequest,
+        deadline: Instant,
+    ) -> Result<InitAnswer, InitError> {
         let nodes = listed(&request.nodes)?;
         let replicas = replicas(&request)?;
         let node = self.own_id(&nodes)?;

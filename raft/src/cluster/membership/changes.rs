@@ -11,8 +11,7 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{Epoch, NodeId, OperationId};
-use steadfast_state::entry::membership::{Decision, Request};
-use steadfast_state::entry::meta::{Addresses, MetaCommand};
+use steadfast_state::entry::membership::{Addresses, Request};
 use steadfast_state::machine::meta::{Meta, NodePhase, OperationRecord};
 use tokio::time::{Instant, timeout_at};
 
@@ -23,13 +22,9 @@ use crate::cluster::placement::plan::{self, Plan};
 use crate::node::api::RequestError;
 use crate::node::context::RoutingTable;
 use crate::node::join_ids;
-use crate::service::Node;
 use crate::sys::net::Address;
-use crate::transport::handshake::PeerInfo;
+use crate::transport::hello::PeerInfo;
 use crate::transport::{AskError, CLIENT_PORT};
-
-/// How often a request is planned anew because the map has changed meanwhile.
-const TRIES_MAX: usize = 8;
 
 /// What an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,49 +125,6 @@ pub struct Already {
     pub operation: Option<Progress>,
 }
 
-impl Node {
-    /// Plans a request without beginning it. `planned`: as in [`Node::begin`].
-    pub async fn plan(
-        &self,
-        asked: &ChangeRequest,
-        planned: Option<Epoch>,
-        deadline: Instant,
-    ) -> Result<Plan, ChangeError> {
-        let (_, plan) = self.inner.membership.plan(asked, planned, deadline).await?;
-        Ok(plan)
-    }
-
-    /// Begins a request if its plan is safe. `by`: who asks, and why. `planned`: the version of the
-    /// map whose plan the operator saw; on any other version nothing begins.
-    pub async fn begin(
-        &self,
-        asked: &ChangeRequest,
-        by: &str,
-        planned: Option<Epoch>,
-        deadline: Instant,
-    ) -> Result<Progress, ChangeError> {
-        for _ in 0..TRIES_MAX {
-            let (request, plan) = self.inner.membership.plan(asked, planned, deadline).await?;
-            if !plan.blocked.is_empty() {
-                return Err(ChangeError::Unsafe(plan));
-            }
-            let history_max = limits::OPERATIONS_KEPT_MAX;
-            let decision = Decision::Begin { request, by: by.to_owned(), history_max };
-            let command = MetaCommand::Decide { at: plan.at, decision: Box::new(decision) };
-            let begun = self.inner.router.change_map(command, deadline).await;
-            let (version, changed) = begun.map_err(|error| not_begun(&error))?;
-            if changed {
-                return self.progress(OperationId(version.0)).ok_or_else(|| {
-                    ChangeError::Unknown(format!("operation {version} has probably started"))
-                });
-            }
-        }
-        Err(ChangeError::Unavailable(
-            "the cluster map keeps changing; nothing was started; try again in a moment".into(),
-        ))
-    }
-}
-
 impl Membership {
     fn already(&self, table: &RoutingTable, found: RepeatedRequest) -> ChangeError {
         let operation = found.operation.and_then(|it| self.progress_of(table.meta(), it));
@@ -180,7 +132,7 @@ impl Membership {
         ChangeError::Already(Box::new(Already { at, why, operation }))
     }
 
-    async fn plan(
+    pub(crate) async fn plan(
         &self,
         asked: &ChangeRequest,
         planned: Option<Epoch>,
@@ -283,7 +235,7 @@ impl Membership {
     }
 }
 
-fn not_begun(error: &RequestError) -> ChangeError {
+pub(crate) fn not_begun(error: &RequestError) -> ChangeError {
     match error {
         RequestError::NotApplied(_) | RequestError::Redirect(_) => {
             ChangeError::Unavailable(error.to_string())

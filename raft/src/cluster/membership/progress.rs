@@ -5,9 +5,8 @@ use steadfast_state::entry::membership::Request;
 use steadfast_state::machine::meta::{Meta, NodePhase, OperationRecord};
 
 use super::Membership;
-use crate::cluster::placement::plan::{self, PlannedChange};
+use crate::cluster::placement::plan::{self};
 use crate::cluster::placement::policy;
-use crate::service::Node;
 
 /// An operation, and how far it has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,47 +27,22 @@ pub struct Progress {
 
 /// What is still to be done, for all operations that go on.
 #[derive(Clone, Debug, Default)]
-struct RemainingWork {
+pub(crate) struct RemainingWork {
     changes: usize,
     bytes: u64,
     /// Why the first change that cannot begin does not.
     stuck: Option<String>,
 }
 
-impl Node {
-    /// Returns the recent operations, oldest first, as far as this node knows.
-    pub fn operations(&self) -> Vec<Progress> {
-        let inner = &self.inner;
-        let table = inner.ctx.table();
-        let records = table.meta().operations();
-        // It is the same for all of them, and takes a while to find out.
-        let ahead = inner.membership.remaining_work(table.meta(), records.values());
-        records
-            .iter()
-            .map(|(id, record)| inner.membership.progress(table.meta(), *id, record, &ahead))
-            .collect()
-    }
-
-    /// Returns how far an operation has come, as far as this node knows.
-    pub fn progress(&self, operation: OperationId) -> Option<Progress> {
-        self.inner.membership.progress_of(self.inner.ctx.table().meta(), operation)
-    }
-
-    /// Returns the changes of shards' members that are still to begin, as far as this node knows.
-    pub fn changes_to_come(&self) -> Vec<PlannedChange> {
-        plan::remaining(self.inner.ctx.table().meta(), &self.inner.monitor.cluster_state()).0
-    }
-}
-
 impl Membership {
     /// Returns how far an operation has come by this map, if that remembers it.
-    pub(super) fn progress_of(&self, map: &Meta, operation: OperationId) -> Option<Progress> {
+    pub(crate) fn progress_of(&self, map: &Meta, operation: OperationId) -> Option<Progress> {
         let record = map.operations().get(&operation)?;
         Some(self.progress(map, operation, record, &self.remaining_work(map, [record])))
     }
 
     /// Returns what is still to be done, if any of these operations goes on.
-    fn remaining_work<'a>(
+    pub(crate) fn remaining_work<'a>(
         &self,
         map: &Meta,
         operations: impl IntoIterator<Item = &'a OperationRecord>,
@@ -90,7 +64,7 @@ impl Membership {
         }
     }
 
-    fn progress(
+    pub(crate) fn progress(
         &self,
         map: &Meta,
         operation: OperationId,

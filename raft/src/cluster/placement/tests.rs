@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::{Decision, Request};
-use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase};
+use steadfast_state::entry::membership::{Addresses, Decision, Request};
+use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase};
 use steadfast_state::machine::meta::{Meta, NodePhase};
 
 use super::plan::{self, Plan};

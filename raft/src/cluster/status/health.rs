@@ -1,7 +1,8 @@
 //! A node's report on its own health, and the conclusions from all nodes' reports.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
+use std::fmt;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
@@ -11,8 +12,7 @@ use tokio::time::Instant;
 use super::Monitor;
 use super::warnings::{self, Observed, Warning};
 use crate::replica::Shard;
-use crate::service::Node;
-use crate::transport::exchange::{Health, Ports};
+use crate::transport::exchange::Health;
 
 /// Memory is full when less than 1/N of the limit is free.
 const FREE_PART: u64 = 64;
@@ -34,8 +34,13 @@ pub struct Conditions {
 
 /// A running import. Keys that are evicted while it lives are reported.
 #[must_use = "the import ends when this is dropped"]
-#[derive(Debug)]
-pub struct ImportGuard(Node);
+pub struct ImportGuard(Arc<Monitor>);
+
+impl fmt::Debug for ImportGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ImportGuard")
+    }
+}
 
 /// The evictions that coincided with imports.
 #[derive(Debug, Default)]
@@ -64,37 +69,19 @@ impl Imports {
 
 impl Drop for ImportGuard {
     fn drop(&mut self) {
-        let mut imports = self.0.inner.monitor.imports();
+        let mut imports = self.0.imports();
         imports.running -= 1;
         imports.ended = Some(Instant::now());
     }
 }
 
-impl Node {
-    /// Returns what is wrong in the cluster, without asking anyone.
-    pub fn conditions(&self) -> Conditions {
-        let monitor = &self.inner.monitor;
-        let peers = monitor.ctx.transport().peers().into_iter();
-        let peers = peers.filter_map(|peer| Some((peer.node(), monitor.why_peer_unready(&peer)?)));
-        let own = monitor.unready().map(|why| (monitor.ctx.me(), why));
-        Conditions { unready: peers.chain(own).collect(), warnings: monitor.warnings() }
-    }
-
-    /// Tells the peers at which ports this node serves clients. Only the first call counts.
-    pub fn announce_ports(&self, ports: Ports) {
-        self.inner.monitor.ports.get_or_init(|| ports);
-    }
-
-    /// Notes that an import runs.
-    pub fn begin_import(&self) -> ImportGuard {
-        let monitor = &self.inner.monitor;
-        monitor.evicted_by_imports();
-        monitor.imports().running += 1;
-        ImportGuard(self.clone())
-    }
-}
-
 impl Monitor {
+    pub(crate) fn begin_import(self: &Arc<Self>) -> ImportGuard {
+        self.evicted_by_imports();
+        self.imports().running += 1;
+        ImportGuard(Arc::clone(self))
+    }
+
     pub(super) fn health(&self) -> Health {
         Health {
             unready: self.unready(),
@@ -106,7 +93,7 @@ impl Monitor {
         }
     }
 
-    pub(super) fn warnings(&self) -> Vec<Warning> {
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
         let table = self.ctx.table();
         let mut nodes = self.peer_reports.health();
         nodes.insert(self.ctx.me(), self.health());
@@ -132,7 +119,7 @@ impl Monitor {
         has_refused || bytes_max <= bytes_with_margin && !self.replicas.all().iter().any(can_evict)
     }
 
-    fn evicted_by_imports(&self) -> u64 {
+    pub(super) fn evicted_by_imports(&self) -> u64 {
         // Locked first, so that counts are taken in in the order in which they were read.
         let mut imports = self.imports();
         imports.update(self.replicas.all().iter().map(|shard| shard.counts().evicted).sum())

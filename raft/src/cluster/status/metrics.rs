@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
@@ -13,10 +12,9 @@ use prometheus_client::registry::Registry;
 
 use super::Monitor;
 use crate::replica::Shard;
-use crate::service::Node;
 
 type PerShard = Family<[(&'static str, String); 1], Gauge>;
-type Labels = [(&'static str, String); 2];
+pub(crate) type Labels = [(&'static str, String); 2];
 
 /// The histograms that the shards keep, each with its shard's number.
 #[derive(Debug)]
@@ -55,60 +53,8 @@ impl EncodeMetric for Totals {
     }
 }
 
-impl Node {
-    /// Returns the bytes of each part of its memory that it counts.
-    pub fn memory_parts(&self) -> Vec<(&'static str, u64)> {
-        vec![
-            ("data", self.inner.replicas.state_bytes()),
-            ("log", self.inner.ctx.directory.wal().counts().memory_bytes),
-            ("events", self.inner.replicas.all().iter().map(Shard::history_bytes).sum()),
-        ]
-    }
-
-    /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
-    pub fn metrics(&self) -> String {
-        let mut registry = Registry::with_prefix("steadfast");
-        self.inner.monitor.register_log(&mut registry);
-        self.inner.monitor.register_shards(&mut registry);
-        self.inner.monitor.register_shard_counts(&mut registry);
-        self.inner.monitor.register_histograms(&mut registry);
-        self.register_namespaces(&mut registry);
-        let mut text = String::new();
-        encode(&mut text, &registry).expect("a string takes what is written to it");
-        text.trim_end().trim_end_matches("# EOF").to_owned()
-    }
-
-    /// Registers the metrics of namespaces, if there are any. Their names need no escaping.
-    fn register_namespaces(&self, registry: &mut Registry) {
-        if self.inner.ctx.table().meta().namespaces().list().is_empty() {
-            return;
-        }
-        let [hits, misses, evicted]: [Family<Labels, Counter>; 3] = Default::default();
-        let [keys, bytes]: [Family<Labels, Gauge>; 2] = Default::default();
-        for shard in self.data_shards_here() {
-            for (name, counts) in shard.namespace_counts() {
-                let labels = [("namespace", name), ("shard", shard.group().shard.0.to_string())];
-                hits.get_or_create(&labels).inc_by(counts.hits);
-                misses.get_or_create(&labels).inc_by(counts.misses);
-                evicted.get_or_create(&labels).inc_by(counts.evicted);
-                keys.get_or_create(&labels).set(counts.keys.cast_signed());
-                bytes.get_or_create(&labels).set(counts.bytes.cast_signed());
-            }
-        }
-        registry.register("namespace_read_hits", "Read hits on this replica", hits);
-        registry.register("namespace_read_misses", "Read misses on this replica", misses);
-        registry.register(
-            "namespace_evicted_keys",
-            "Keys evicted since the namespace was created",
-            evicted,
-        );
-        registry.register("namespace_keys", "Keys in this replica", keys);
-        registry.register("namespace_bytes", "Data size in this replica", bytes);
-    }
-}
-
 impl Monitor {
-    fn register_log(&self, registry: &mut Registry) {
+    pub(crate) fn register_log(&self, registry: &mut Registry) {
         let counts = self.ctx.directory.wal().counts();
         let mut counter = |name: &str, help: &str, value: u64| {
             registry.register(name, help, ConstCounter::new(value));
@@ -145,7 +91,7 @@ impl Monitor {
         );
     }
 
-    fn register_shards(&self, registry: &mut Registry) {
+    pub(crate) fn register_shards(&self, registry: &mut Registry) {
         let shards = self.replicas.all();
         let mut family = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
             let family = PerShard::default();
@@ -179,7 +125,7 @@ impl Monitor {
     }
 
     /// Registers what only grows: as a counter, and under its first name as a gauge.
-    fn register_shard_counts(&self, registry: &mut Registry) {
+    pub(crate) fn register_shard_counts(&self, registry: &mut Registry) {
         let shards = self.replicas.all();
         let mut count = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
             let old = PerShard::default();
@@ -217,7 +163,7 @@ impl Monitor {
         });
     }
 
-    fn register_histograms(&self, registry: &mut Registry) {
+    pub(crate) fn register_histograms(&self, registry: &mut Registry) {
         let help = "Log fdatasync latency";
         registry.register(
             "log_sync_seconds",

@@ -5,17 +5,17 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ReplicaId, Role, ShardId, Term};
-use steadfast_state::entry::meta::{Addresses, Phase, ShardRecord};
+use steadfast_state::entry::membership::Addresses;
+use steadfast_state::entry::meta::{Phase, ShardRecord};
 
 use self::health::Imports;
 use self::reports::PeerReports;
-use crate::node::api::{NodeStatus, Routing, ShardRoute, ShardStatus, Status};
+use crate::node::api::{NodeStatus, ShardRoute, ShardStatus};
 use crate::node::context::Context;
 use crate::node::leaders::Leaders;
 use crate::node::replicas::Replicas;
 use crate::node::within;
 use crate::replica::Shard;
-use crate::service::Node;
 use crate::sys::net::Address;
 use crate::transport::exchange::Ports;
 use crate::transport::peer::Peer;
@@ -23,7 +23,7 @@ use crate::transport::peer::Peer;
 pub(crate) mod alerts;
 pub mod cache;
 pub mod health;
-mod metrics;
+pub(crate) mod metrics;
 pub(crate) mod reports;
 pub mod warnings;
 
@@ -33,51 +33,12 @@ const DISK_FULL: &str = "its disk is full, so it takes no writes; free some spac
 
 /// Reports the state of this node and of the cluster.
 pub(crate) struct Monitor {
-    ctx: Arc<Context>,
+    pub(crate) ctx: Arc<Context>,
     replicas: Arc<Replicas>,
     leaders: Arc<Leaders>,
     peer_reports: PeerReports,
-    ports: OnceLock<Ports>,
+    pub(crate) ports: OnceLock<Ports>,
     imports: Mutex<Imports>,
-}
-
-impl Node {
-    /// Returns what this node knows, without asking anyone.
-    pub fn status(&self) -> Status {
-        let inner = &self.inner;
-        let table = inner.ctx.table();
-        Status {
-            member: inner.ctx.directory.member().map(|member| (member.cluster, member.node)),
-            stopping: inner.ctx.tasks.is_stopping(),
-            map: table.version(),
-            paused: table.meta().is_paused(),
-            nodes: inner.monitor.node_statuses(),
-            shards: inner.monitor.shard_statuses(),
-        }
-    }
-
-    /// Returns why this node should not be sent requests, or `None` if it may.
-    pub fn unready(&self) -> Option<String> {
-        self.inner.monitor.unready()
-    }
-
-    /// Returns where keys are, as this node knows it, without asking anyone.
-    pub fn routing(&self) -> Routing {
-        let inner = &self.inner;
-        let table = inner.ctx.table();
-        let records = table.meta().shards().values();
-        let nodes = self.status().nodes.into_iter();
-        Routing {
-            cluster: inner.ctx.directory.member().map(|member| member.cluster),
-            epoch: records.clone().map(|record| record.epoch).max().unwrap_or_default(),
-            age_ms: inner.monitor.leader_and_age(ShardId::META).and_then(|(_, age_ms)| age_ms),
-            nodes: nodes.filter_map(|node| Some((node.node, node.http?))).collect(),
-            shards: records
-                .filter(|record| !record.slots.is_empty())
-                .map(|record| inner.monitor.route_to(record))
-                .collect(),
-        }
-    }
 }
 
 impl Monitor {
@@ -86,7 +47,7 @@ impl Monitor {
         Self { ctx, replicas, leaders, peer_reports, ports, imports }
     }
 
-    fn unready(&self) -> Option<String> {
+    pub(crate) fn unready(&self) -> Option<String> {
         if self.ctx.tasks.is_stopping() {
             return Some("the node is stopping".into());
         }
@@ -149,7 +110,7 @@ impl Monitor {
     }
 
     /// Returns the addresses and reachability of all nodes, by id.
-    fn node_statuses(&self) -> Vec<NodeStatus> {
+    pub(crate) fn node_statuses(&self) -> Vec<NodeStatus> {
         let Some(claim) = self.ctx.directory.claimed() else { return Vec::new() };
         let table = self.ctx.table();
         let recorded = table.meta().nodes().iter();
@@ -184,7 +145,7 @@ impl Monitor {
     }
 
     /// Describes the local replicas, including those that cannot be opened.
-    fn shard_statuses(&self) -> Vec<ShardStatus> {
+    pub(crate) fn shard_statuses(&self) -> Vec<ShardStatus> {
         let mut statuses: Vec<_> = self.replicas.all().iter().map(shard_status).collect();
         let table = self.ctx.table();
         let absent = self.replicas.absent_shards();
@@ -198,7 +159,7 @@ impl Monitor {
         statuses
     }
 
-    fn route_to(&self, record: &ShardRecord) -> ShardRoute {
+    pub(crate) fn route_to(&self, record: &ShardRecord) -> ShardRoute {
         let shard = record.group.shard;
         let led = self.leader_and_age(shard);
         ShardRoute {
@@ -211,7 +172,7 @@ impl Monitor {
     }
 
     /// Returns a shard's leader as the local replica knows it, and when it was last heard of.
-    fn leader_and_age(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
+    pub(crate) fn leader_and_age(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
         let replica = self.replicas.get(shard)?;
         let leader = replica.leadership().leader?;
         let node = ReplicaId::node(leader);

@@ -14,7 +14,6 @@ use crate::cluster::placement::policy::ClusterState;
 use crate::node::api::{NodeFacts, NodeStatus, ShardFacts};
 use crate::node::{BUILD, elapsed_ms};
 use crate::replica::Shard;
-use crate::service::Node;
 use crate::transport::exchange::{Exchange, Health, ReplicaFacts};
 use crate::transport::peer::Peer;
 use crate::transport::refusal::Refusal;
@@ -65,18 +64,6 @@ impl PeerReports {
     }
 }
 
-impl Node {
-    /// Returns the latest report of every node, by id.
-    pub fn facts(&self) -> Vec<NodeFacts> {
-        self.inner.monitor.node_reports()
-    }
-
-    /// Returns what the nodes last reported of every shard, by id.
-    pub fn shards(&self) -> Vec<ShardFacts> {
-        self.inner.monitor.shard_reports()
-    }
-}
-
 impl Monitor {
     /// Makes this node's report for a peer.
     pub(crate) fn make_exchange(&self) -> Exchange {
@@ -110,7 +97,7 @@ impl Monitor {
     }
 
     /// Returns why a connected peer is not ready, if its release says so.
-    pub(super) fn why_peer_unready(&self, peer: &Peer) -> Option<String> {
+    pub(crate) fn why_peer_unready(&self, peer: &Peer) -> Option<String> {
         // A report from before the connection may be that of an earlier process.
         let age_max = peer.connected_for().filter(|_| peer.reports_health())?;
         let age_max = age_max.min(limits::PEER_SILENCE_MAX);
@@ -141,7 +128,7 @@ impl Monitor {
         nodes
     }
 
-    fn shard_reports(&self) -> Vec<ShardFacts> {
+    pub(crate) fn shard_reports(&self) -> Vec<ShardFacts> {
         let (nodes, table) = (self.node_reports(), self.ctx.table());
         let peer = |node| self.ctx.transport().peer(node);
         let in_touch = |node| peer(node).is_none_or(|peer| peer.unreachable().is_none());

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId};
 use steadfast_state::entry::eviction::Policy;
-use steadfast_state::entry::meta::Addresses;
+use steadfast_state::entry::membership::Addresses;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

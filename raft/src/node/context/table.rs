@@ -74,7 +74,8 @@ impl RoutingTable {
 mod tests {
 
     use steadfast_codec::types::{ClusterId, LogTime, NodeId};
-    use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand};
+    use steadfast_state::entry::membership::Addresses;
+    use steadfast_state::entry::meta::{Bootstrap, MetaCommand};
     use steadfast_state::entry::{Command, Entry};
     use steadfast_state::machine::State;
 

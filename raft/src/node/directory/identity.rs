@@ -36,7 +36,7 @@ use crate::node::own_release;
 use crate::sys::disk::{Disk, is_passing};
 use crate::transport::boots::Boots;
 use crate::transport::bootstrap::Claim;
-use crate::transport::handshake::Member;
+use crate::transport::hello::Member;
 
 const RECORD: Record = Record { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of a directory that the first release can read.

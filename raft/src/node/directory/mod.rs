@@ -30,7 +30,7 @@ use crate::sys::disk::{Disk, DiskFile, Space, is_passing};
 use crate::sys::net::Address;
 use crate::transport::bootstrap::Claim;
 use crate::transport::exchange::Exchange;
-use crate::transport::handshake::{Member, PeerInfo};
+use crate::transport::hello::{Member, PeerInfo};
 use crate::transport::refusal::Refusal;
 use crate::wal::{self, Place, Start, Wal, WalConfig, Writer};
 

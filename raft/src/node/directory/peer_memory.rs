@@ -28,7 +28,7 @@ use crate::mutant::Mutant;
 use crate::sys::disk::Disk;
 use crate::transport::boots::{Found, Start};
 use crate::transport::exchange::Exchange;
-use crate::transport::handshake::PeerInfo;
+use crate::transport::hello::PeerInfo;
 use crate::transport::refusal::{Code, Refusal};
 
 const RECORD: Record = Record { name: "memory", magic: *b"stdf-mem", version: 1 };
@@ -223,7 +223,7 @@ mod tests {
     use crate::sys::disk::SimDisk;
     use crate::sys::net::Address;
     use crate::transport::boots::Boots;
-    use crate::transport::handshake::Member;
+    use crate::transport::hello::Member;
 
     const NODE: NodeId = NodeId(2);
 

@@ -14,7 +14,7 @@ use crate::node::StartError;
 use crate::replica::snapshots::Stored;
 use crate::snapshot::SledSnapshots;
 use crate::sys::disk::{Disk, DiskFile, ProtectedDisk};
-use crate::transport::handshake::Member;
+use crate::transport::hello::Member;
 use crate::wal::StoredLog;
 
 /// The data directory of a node that does not run.

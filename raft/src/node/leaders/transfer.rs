@@ -20,7 +20,6 @@ use tokio::time::{Instant, timeout_at};
 use super::Leaders;
 use crate::node::{elapsed_ms, join_ids};
 use crate::replica::election::leadership::TransferFailure;
-use crate::service::Node;
 use crate::transport::exchange::{Eligibility, TransferCause};
 use crate::transport::frame::{Kind, Reason, Refused};
 
@@ -124,21 +123,8 @@ pub(crate) enum Verdict {
     TimedOut(Option<NodeId>),
 }
 
-impl Node {
-    /// Makes `to` the leader of `shard`. Balancing leaves it there for
-    /// [`limits::OPERATOR_CHOICE_STANDS`], or until that leader's term ends.
-    pub async fn transfer_leader(
-        &self,
-        shard: ShardId,
-        to: NodeId,
-        deadline: Instant,
-    ) -> Result<(), TransferError> {
-        self.inner.leaders.transfer_leader(shard, to, deadline).await
-    }
-}
-
 impl Leaders {
-    async fn transfer_leader(
+    pub(crate) async fn transfer_leader(
         &self,
         shard: ShardId,
         to: NodeId,

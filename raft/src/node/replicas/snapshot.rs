@@ -1,10 +1,6 @@
 //! Snapshots and state hashes of local replicas, at an operator's request.
 
-use steadfast_codec::types::{LogPosition, ShardId};
-use tokio::time::{Instant, timeout_at};
-
-use crate::node::api::ShardHash;
-use crate::service::Node;
+use steadfast_codec::types::ShardId;
 
 /// Why no snapshot is known to have been taken. The earlier ones stand as they were.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,39 +43,4 @@ pub enum SnapshotFailure {
         /// The shard.
         shard: ShardId,
     },
-}
-
-impl Node {
-    /// Snapshots the local replica and compacts its log. Returns the last entry covered.
-    pub async fn snapshot(
-        &self,
-        shard: ShardId,
-        deadline: Instant,
-    ) -> Result<LogPosition, SnapshotFailure> {
-        let replica = self.inner.replicas.get(shard).ok_or(SnapshotFailure::NoReplica { shard })?;
-        if replica.content().position.is_none() {
-            return Err(SnapshotFailure::Nothing { shard });
-        }
-        let mut asked = replica.ask_snapshot().ok_or(SnapshotFailure::Overloaded { shard })?;
-        match timeout_at(deadline, &mut asked.saved).await {
-            Ok(Ok(Ok(position))) => Ok(position),
-            Ok(Ok(Err(why))) => Err(SnapshotFailure::Failed { shard, why: why.to_string() }),
-            Ok(Err(_stopped)) => {
-                Err(SnapshotFailure::Failed { shard, why: "the replica stopped".into() })
-            }
-            Err(_elapsed) if asked.has_begun() => Err(SnapshotFailure::Unfinished { shard }),
-            Err(_elapsed) => Err(SnapshotFailure::Waiting { shard }),
-        }
-    }
-
-    /// Returns the hash of the state of the replica here, if there is one.
-    pub async fn hash(&self, shard: ShardId) -> Option<ShardHash> {
-        let content = self.inner.replicas.get(shard)?.content().clone();
-        let thread = self.inner.ctx.seams.snapshots.thread();
-        let hashed = thread.run(move || {
-            let applied = content.position;
-            Ok::<_, std::io::Error>(ShardHash { shard, applied, hash: content.state.hash() })
-        });
-        hashed.await.ok()
-    }
 }

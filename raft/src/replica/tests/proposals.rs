@@ -20,7 +20,7 @@ use crate::sys::net::Address;
 use crate::sys::net::sim::Fabric;
 use crate::transport::boots::Boots;
 use crate::transport::exchange::Exchange;
-use crate::transport::handshake::{Member, PeerInfo};
+use crate::transport::hello::{Member, PeerInfo};
 use crate::transport::{Callbacks, Handler, Transport};
 use crate::wal::Wal;
 

@@ -11,15 +11,15 @@ use super::super::exchange::{
     Eligibility, Health, LeaderTransfer, Ports, ReplicaFacts, TransferCause,
 };
 use super::super::frame::Frame;
-use super::super::handshake::RefusalMessage;
 use super::*;
+use crate::transport::hello::RefusalMessage;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-async fn read(bytes: &[u8]) -> Result<Message, handshake::ReadError> {
-    handshake::receive(&mut &*bytes).await
+async fn read(bytes: &[u8]) -> Result<Message, hello::ReadError> {
+    hello::receive(&mut &*bytes).await
 }
 
 fn hello() -> Message {

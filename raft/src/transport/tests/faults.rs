@@ -37,7 +37,7 @@ async fn refused(fabric: &Fabric, spec: &Spec, to: u32) -> Option<Code> {
 }
 
 async fn code_of_answer(stream: &mut Stream) -> Code {
-    match handshake::receive(&mut stream.reader).await.unwrap() {
+    match hello::receive(&mut stream.reader).await.unwrap() {
         Message::Refusal(refusing) => refusing.refusal.code,
         Message::Hello(_) | Message::Challenge(_) | Message::Proof { .. } | Message::Seal(_) => {
             panic!("no refusal")
@@ -135,11 +135,10 @@ async fn garbage_and_other_versions_are_told_so() {
         // Either end learns which of the two to upgrade, whatever text an older build sends.
         let refusal = Refusal::new(Code::Version, "upgrade");
         let mut older =
-            Message::Refusal(handshake::RefusalMessage { member: None, refusal }).encode().to_vec();
+            Message::Refusal(hello::RefusalMessage { member: None, refusal }).encode().to_vec();
         older[9] -= 1;
-        let told =
-            handshake::receive(&mut &older[..]).await.expect("a refusal is read in any version");
-        let Message::Refusal(handshake::RefusalMessage { refusal, .. }) = told else {
+        let told = hello::receive(&mut &older[..]).await.expect("a refusal is read in any version");
+        let Message::Refusal(hello::RefusalMessage { refusal, .. }) = told else {
             panic!("{told:?}")
         };
         let spoken = older[9];
@@ -321,7 +320,7 @@ async fn a_refusal_that_stops_is_believed_from_the_member_meant_alone() {
             a.transport.set_peers(&BTreeMap::from([(NodeId(2), address(2))]));
             let (mut stream, _) = listener.accept().await.unwrap();
             let member = Some(Member { cluster: ClusterId(cluster), node: NodeId(node) });
-            let refusing = handshake::RefusalMessage { member, refusal: refusal(Code::LostLog) };
+            let refusing = hello::RefusalMessage { member, refusal: refusal(Code::LostLog) };
             let mut caller = handshake::Caller::new(&Token::default(), &mut stream);
             caller.greet(&net).await.unwrap();
             if token.is_empty() {
@@ -329,7 +328,7 @@ async fn a_refusal_that_stops_is_believed_from_the_member_meant_alone() {
             } else {
                 let forged = token::Transcript::new(&Token::new(token.as_bytes()).unwrap()).seal();
                 for message in [Message::Refusal(refusing), forged] {
-                    handshake::send(&mut stream.writer, &message).await.unwrap();
+                    hello::send(&mut stream.writer, &message).await.unwrap();
                 }
             }
             let told = timeout(Duration::from_secs(2), a.transport.must_stop()).await;

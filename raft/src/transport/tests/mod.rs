@@ -5,9 +5,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::boots::Boots;
-use super::dialled::End;
+use super::closing::End;
 use super::frame::{FrameReader, GOODBYE, REFUSED, Reason};
-use super::handshake::{Hello, Member, Message, Purpose};
+use super::hello::{Hello, Member, Message, Purpose};
 use super::link::{NoAnswer, NotSent};
 use super::refusal::Code;
 use super::*;

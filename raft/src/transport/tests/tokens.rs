@@ -86,16 +86,16 @@ async fn a_stranger_learns_nothing_and_cannot_repeat_what_it_heard() {
         let mut overheard = None;
         for _ in 0..2 {
             let mut stream = net.connect(&address(2)).await.unwrap();
-            handshake::send(&mut stream.writer, &hello).await.unwrap();
-            let challenge = handshake::receive(&mut stream.reader).await.unwrap();
+            hello::send(&mut stream.writer, &hello).await.unwrap();
+            let challenge = hello::receive(&mut stream.reader).await.unwrap();
             assert!(matches!(challenge, Message::Challenge(_)), "{challenge:?}");
             let mut transcript = Transcript::new(&token(ONE));
             transcript.add(&hello);
             transcript.add(&challenge);
             let proof = transcript.prove([7; 32]);
             let Some(repeated) = overheard.replace(proof) else { continue };
-            handshake::send(&mut stream.writer, &repeated).await.unwrap();
-            let Message::Refusal(refusing) = handshake::receive(&mut stream.reader).await.unwrap()
+            hello::send(&mut stream.writer, &repeated).await.unwrap();
+            let Message::Refusal(refusing) = hello::receive(&mut stream.reader).await.unwrap()
             else {
                 panic!("a repeated proof was taken")
             };
@@ -115,18 +115,18 @@ async fn an_acceptor_proves_itself_too() {
         let mut listener = net.listen(&address(2)).await.unwrap();
         a.transport.set_peers(&BTreeMap::from([(NodeId(2), address(2))]));
         let (mut stream, _) = listener.accept().await.unwrap();
-        let Message::Hello(hello) = handshake::receive(&mut stream.reader).await.unwrap() else {
+        let Message::Hello(hello) = hello::receive(&mut stream.reader).await.unwrap() else {
             panic!("a hello comes first")
         };
         let challenge = Message::Challenge([1; 32]);
-        handshake::send(&mut stream.writer, &challenge).await.unwrap();
-        let proof = handshake::receive(&mut stream.reader).await.unwrap();
+        hello::send(&mut stream.writer, &challenge).await.unwrap();
+        let proof = hello::receive(&mut stream.reader).await.unwrap();
         // The dialler's own proof is no seal.
         let Message::Proof { mac, .. } = proof else { panic!("a proof comes next") };
         let to = hello.presented.member.map(|member| member.node);
         let answer = Hello { purpose: hello.purpose, to, presented: Spec::node(2).presented() };
         for message in [Message::Hello(answer), Message::Seal(mac)] {
-            handshake::send(&mut stream.writer, &message).await.unwrap();
+            hello::send(&mut stream.writer, &message).await.unwrap();
         }
         let goodbye = FrameReader::new(stream.reader);
         let goodbye = faults::next(&mut { goodbye }).await;
@@ -147,14 +147,14 @@ async fn no_kind_of_request_is_served_without_the_token() {
         let hello = Message::Hello(Hello { purpose: Purpose::Requests, to, presented });
         let send = async |kind: Kind, token: Token| {
             let mut stream = fabric.host("h1").connect(&address(2)).await.unwrap();
-            handshake::send(&mut stream.writer, &hello).await.unwrap();
+            hello::send(&mut stream.writer, &hello).await.unwrap();
             let mut transcript = Transcript::new(&token);
             transcript.add(&hello);
-            transcript.add(&handshake::receive(&mut stream.reader).await.unwrap());
+            transcript.add(&hello::receive(&mut stream.reader).await.unwrap());
             let proof = transcript.prove([7; 32]).encode();
             let request = [&proof[..], &[0, 0, 0, 17, kind as u8], &[0; 16]].concat();
             stream.writer.write_all(&request).await.unwrap();
-            (handshake::receive(&mut stream.reader).await.unwrap(), stream)
+            (hello::receive(&mut stream.reader).await.unwrap(), stream)
         };
         for kind in Kind::ALL {
             for wrong in [Token::default(), token(OTHER)] {

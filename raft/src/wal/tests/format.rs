@@ -1,8 +1,9 @@
 //! The bytes on disk are a promise: these tests fail when they change.
 
-use super::super::batch::{BatchBuffer, HEADER_BYTES, Header, Secret, SegmentId, head_secret};
+use super::super::batch::{BatchBuffer, HEADER_BYTES, Header, SegmentId, head_secret};
 use super::super::record::{Record, State, records};
 use super::*;
+use crate::wal::secret::Secret;
 
 /// Checks that a record has exactly these bytes, reads back, and is no longer than it says.
 #[track_caller]

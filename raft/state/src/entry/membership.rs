@@ -6,8 +6,6 @@
 
 use steadfast_codec::types::{NodeId, OperationId, ReplicaId, ShardId};
 
-use super::meta::Addresses;
-
 /// What an operator asks of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -96,4 +94,13 @@ pub struct MembershipChange {
     pub replicas: Vec<ReplicaId>,
     /// Whether it is to be rolled back, if that is still possible.
     pub taken_back: bool,
+}
+
+/// Where a node can be reached.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Addresses {
+    /// By its peers: `host:port`.
+    pub peer: String,
+    /// By clients: a URL. Empty until the node has announced it.
+    pub http: String,
 }

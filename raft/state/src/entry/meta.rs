@@ -10,7 +10,7 @@ use steadfast_codec::types::{
 use super::access::Users;
 use super::eviction::Policy;
 use super::library::Libraries;
-use super::membership::Decision;
+use super::membership::{Addresses, Decision};
 use super::namespace::Namespaces;
 
 /// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
@@ -85,15 +85,6 @@ pub struct Bootstrap {
     pub nodes: Vec<(NodeId, Addresses)>,
     /// Its shards, the meta shard included, by ascending id.
     pub shards: Vec<ShardRecord>,
-}
-
-/// Where a node can be reached.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Addresses {
-    /// By its peers: `host:port`.
-    pub peer: String,
-    /// By clients: a URL. Empty until the node has announced it.
-    pub http: String,
 }
 
 /// A shard in the cluster's map.

@@ -10,8 +10,8 @@ use steadfast_codec::types::{
 use steadfast_state::commands::Operation;
 use steadfast_state::entry::call::Call;
 use steadfast_state::entry::eviction::{Eviction, Policy};
-use steadfast_state::entry::membership::{Decision, Request};
-use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use steadfast_state::entry::membership::{Addresses, Decision, Request};
+use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
 use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
 use steadfast_state::entry::{Command, Entry};
 use steadfast_state::keyspace::sketch::PAGE_BYTES;

@@ -8,7 +8,8 @@ use proptest::sample::Index;
 use steadfast_codec::types::{Epoch, Key, LogTime, NodeId, Revision, Slot, TtlMs, Value};
 use steadfast_state::entry::eviction::{Eviction, Policy};
 use steadfast_state::entry::increment::{Increment, IncrementError, IncrementResult, TtlPolicy};
-use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use steadfast_state::entry::membership::Addresses;
+use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
 use steadfast_state::entry::reply::{
     AbortReason, CommandResult, KeyResult, Reply, VersionedValue, WriteResult,
 };

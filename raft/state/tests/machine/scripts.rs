@@ -41,8 +41,8 @@ use steadfast_state::commands::zset::Scored;
 use steadfast_state::commands::{self, Operation};
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::increment::{Increment, IncrementResult, TtlPolicy};
-use steadfast_state::entry::membership::{Decision, MembershipChange, Request};
-use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use steadfast_state::entry::membership::{Addresses, Decision, MembershipChange, Request};
+use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
 use steadfast_state::entry::reply::{CommandResult, KeyResult, Reply, VersionedValue, WriteResult};
 use steadfast_state::entry::request::{
     BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest,

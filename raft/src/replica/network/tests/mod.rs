@@ -19,7 +19,7 @@ use crate::sys::runtime::with_seed;
 use crate::transport::boots::Boots;
 use crate::transport::exchange::Exchange;
 use crate::transport::frame::{Reason, Refused};
-use crate::transport::handshake::{Member, PeerInfo};
+use crate::transport::hello::{Member, PeerInfo};
 use crate::transport::{Callbacks, Handler};
 
 mod snapshots;

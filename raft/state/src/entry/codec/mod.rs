@@ -21,8 +21,8 @@ use steadfast_codec::{
 };
 
 use super::eviction::Eviction;
-use super::membership::{Decision, MembershipChange, Request};
-use super::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use super::membership::{Addresses, Decision, MembershipChange, Request};
+use super::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
 use super::{Command, Entry};
 
 mod request;

@@ -6,8 +6,8 @@
 use steadfast_codec::types::{LogTime, NodeId, OperationId, ReplicaId, ShardId};
 
 use super::{Meta, NodePhase, NodeRecord, OperationRecord};
-use crate::entry::membership::{Decision, MembershipChange, Request};
-use crate::entry::meta::{Addresses, Phase};
+use crate::entry::membership::{Addresses, Decision, MembershipChange, Request};
+use crate::entry::meta::Phase;
 
 impl Meta {
     /// Whether a decision is valid and would change anything.

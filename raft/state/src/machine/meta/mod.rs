@@ -34,8 +34,8 @@ use steadfast_codec::types::{
 use crate::entry::access::Users;
 use crate::entry::eviction::Policy;
 use crate::entry::library::Libraries;
-use crate::entry::membership::{MembershipChange, Request};
-use crate::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use crate::entry::membership::{Addresses, MembershipChange, Request};
+use crate::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
 use crate::entry::namespace::Namespaces;
 
 mod bytes;

@@ -13,8 +13,8 @@ use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::entry::codec::*;
 use steadfast_state::entry::eviction::{Eviction, Policy};
 use steadfast_state::entry::increment::{Increment, IncrementError, IncrementResult, TtlPolicy};
-use steadfast_state::entry::membership::{Decision, Request};
-use steadfast_state::entry::meta::{Addresses, Bootstrap, MetaCommand, Phase, ShardRecord};
+use steadfast_state::entry::membership::{Addresses, Decision, Request};
+use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
 use steadfast_state::entry::reply::{
     AbortReason, CommandResult, KeyResult, Reply, VersionedValue, WriteResult,
 };

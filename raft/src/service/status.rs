@@ -1,0 +1,220 @@
+//! What a [`Node`] reports of itself and of the cluster, from local knowledge.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prometheus_client::encoding::text::encode;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use steadfast_codec::types::ShardId;
+use tokio::time::sleep;
+
+use super::Node;
+use crate::cluster::status::cache::{CacheCounts, KEYS_PER_STEP, PAUSE, Rank, Removed, TopKey};
+use crate::cluster::status::health::{Conditions, ImportGuard};
+use crate::cluster::status::metrics::Labels;
+use crate::node::api::{NodeFacts, Routing, ShardFacts, Status};
+use crate::replica::Shard;
+use crate::replica::namespaces::NamespaceCounts;
+use crate::transport::exchange::Ports;
+
+impl Node {
+    /// Returns what this node knows, without asking anyone.
+    pub fn status(&self) -> Status {
+        let inner = &self.inner;
+        let table = inner.ctx.table();
+        Status {
+            member: inner.ctx.directory.member().map(|member| (member.cluster, member.node)),
+            stopping: inner.ctx.tasks.is_stopping(),
+            map: table.version(),
+            paused: table.meta().is_paused(),
+            nodes: inner.monitor.node_statuses(),
+            shards: inner.monitor.shard_statuses(),
+        }
+    }
+
+    /// Returns why this node should not be sent requests, or `None` if it may.
+    pub fn unready(&self) -> Option<String> {
+        self.inner.monitor.unready()
+    }
+
+    /// Returns where keys are, as this node knows it, without asking anyone.
+    pub fn routing(&self) -> Routing {
+        let inner = &self.inner;
+        let table = inner.ctx.table();
+        let records = table.meta().shards().values();
+        let nodes = self.status().nodes.into_iter();
+        Routing {
+            cluster: inner.ctx.directory.member().map(|member| member.cluster),
+            epoch: records.clone().map(|record| record.epoch).max().unwrap_or_default(),
+            age_ms: inner.monitor.leader_and_age(ShardId::META).and_then(|(_, age_ms)| age_ms),
+            nodes: nodes.filter_map(|node| Some((node.node, node.http?))).collect(),
+            shards: records
+                .filter(|record| !record.slots.is_empty())
+                .map(|record| inner.monitor.route_to(record))
+                .collect(),
+        }
+    }
+
+    /// Returns the latest report of every node, by id.
+    pub fn facts(&self) -> Vec<NodeFacts> {
+        self.inner.monitor.node_reports()
+    }
+
+    /// Returns what the nodes last reported of every shard, by id.
+    pub fn shards(&self) -> Vec<ShardFacts> {
+        self.inner.monitor.shard_reports()
+    }
+
+    /// Returns what is wrong in the cluster, without asking anyone.
+    pub fn conditions(&self) -> Conditions {
+        let monitor = &self.inner.monitor;
+        let peers = monitor.ctx.transport().peers().into_iter();
+        let peers = peers.filter_map(|peer| Some((peer.node(), monitor.why_peer_unready(&peer)?)));
+        let own = monitor.unready().map(|why| (monitor.ctx.me(), why));
+        Conditions { unready: peers.chain(own).collect(), warnings: monitor.warnings() }
+    }
+
+    /// Tells the peers at which ports this node serves clients. Only the first call counts.
+    pub fn announce_ports(&self, ports: Ports) {
+        self.inner.monitor.ports.get_or_init(|| ports);
+    }
+
+    /// Notes that an import runs.
+    pub fn begin_import(&self) -> ImportGuard {
+        self.inner.monitor.begin_import()
+    }
+
+    /// Returns this node's cache statistics.
+    pub fn cache_counts(&self) -> CacheCounts {
+        let mut sum = CacheCounts::default();
+        for shard in self.data_shards_here() {
+            let counts = shard.counts();
+            sum.hits += counts.hits;
+            sum.misses += counts.misses;
+            if shard.leads() {
+                sum.keys += shard.content().state.keys();
+                sum.bytes += shard.state_bytes();
+                sum.evicted += counts.evicted;
+                sum.expired += counts.expired;
+            }
+        }
+        sum
+    }
+
+    /// Returns the `count` top keys of the shards led here, highest first. Scans all keys, in
+    /// steps.
+    pub async fn top_keys(&self, rank: Rank, count: usize) -> Vec<TopKey> {
+        let mut top = BTreeSet::new();
+        for shard in self.data_shards_here().into_iter().filter(Shard::leads) {
+            let mut from = Some(Vec::new());
+            while let Some(key) = from {
+                from = shard.content().state.weigh(&key, KEYS_PER_STEP, |stored, bytes, uses| {
+                    let weight = match rank {
+                        Rank::Bytes => (bytes, uses.into()),
+                        Rank::Uses => (uses.into(), bytes),
+                    };
+                    let last = top.first().map(|it: &TopKey| it.weight);
+                    if top.len() < count || last < Some(weight) {
+                        top.insert(TopKey { weight, key: stored.to_key(), bytes, uses });
+                    }
+                    if count < top.len() {
+                        top.pop_first();
+                    }
+                });
+                sleep(PAUSE).await;
+            }
+        }
+        top.into_iter().rev().collect()
+    }
+
+    /// Returns how many keys the local replicas have evicted or expired since the start.
+    pub fn removed(&self) -> Removed {
+        let mut sum = Removed::default();
+        for counts in self.inner.replicas.all().iter().map(Shard::counts) {
+            sum.evicted += counts.evicted;
+            sum.expired += counts.expired;
+        }
+        sum
+    }
+
+    /// Returns per namespace this node's reads, and the keys of the shards that it leads.
+    pub fn namespace_counts(&self) -> BTreeMap<String, NamespaceCounts> {
+        let mut sums = BTreeMap::<String, NamespaceCounts>::new();
+        for shard in self.data_shards_here() {
+            for (name, counts) in shard.namespace_counts() {
+                let sum = sums.entry(name).or_default();
+                sum.hits += counts.hits;
+                sum.misses += counts.misses;
+                if shard.leads() {
+                    sum.keys += counts.keys;
+                    sum.bytes += counts.bytes;
+                    sum.evicted += counts.evicted;
+                }
+            }
+        }
+        sums
+    }
+
+    /// Returns how many keys here have a deadline, whoever leads their shards.
+    pub fn expiring_keys(&self) -> u64 {
+        self.inner.replicas.all().iter().map(|shard| shard.content().state.expiring_keys()).sum()
+    }
+
+    pub(crate) fn data_shards_here(&self) -> Vec<Shard> {
+        let mut shards = self.inner.replicas.all();
+        shards.retain(|shard| shard.group().shard != ShardId::META);
+        shards
+    }
+
+    /// Returns the bytes of each part of its memory that it counts.
+    pub fn memory_parts(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("data", self.inner.replicas.state_bytes()),
+            ("log", self.inner.ctx.directory.wal().counts().memory_bytes),
+            ("events", self.inner.replicas.all().iter().map(Shard::history_bytes).sum()),
+        ]
+    }
+
+    /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
+    pub fn metrics(&self) -> String {
+        let mut registry = Registry::with_prefix("steadfast");
+        self.inner.monitor.register_log(&mut registry);
+        self.inner.monitor.register_shards(&mut registry);
+        self.inner.monitor.register_shard_counts(&mut registry);
+        self.inner.monitor.register_histograms(&mut registry);
+        self.register_namespaces(&mut registry);
+        let mut text = String::new();
+        encode(&mut text, &registry).expect("a string takes what is written to it");
+        text.trim_end().trim_end_matches("# EOF").to_owned()
+    }
+
+    /// Registers the metrics of namespaces, if there are any. Their names need no escaping.
+    fn register_namespaces(&self, registry: &mut Registry) {
+        if self.inner.ctx.table().meta().namespaces().list().is_empty() {
+            return;
+        }
+        let [hits, misses, evicted]: [Family<Labels, Counter>; 3] = Default::default();
+        let [keys, bytes]: [Family<Labels, Gauge>; 2] = Default::default();
+        for shard in self.data_shards_here() {
+            for (name, counts) in shard.namespace_counts() {
+                let labels = [("namespace", name), ("shard", shard.group().shard.0.to_string())];
+                hits.get_or_create(&labels).inc_by(counts.hits);
+                misses.get_or_create(&labels).inc_by(counts.misses);
+                evicted.get_or_create(&labels).inc_by(counts.evicted);
+                keys.get_or_create(&labels).set(counts.keys.cast_signed());
+                bytes.get_or_create(&labels).set(counts.bytes.cast_signed());
+            }
+        }
+        registry.register("namespace_read_hits", "Read hits on this replica", hits);
+        registry.register("namespace_read_misses", "Read misses on this replica", misses);
+        registry.register(
+            "namespace_evicted_keys",
+            "Keys evicted since the namespace was created",
+            evicted,
+        );
+        registry.register("namespace_keys", "Keys in this replica", keys);
+        registry.register("namespace_bytes", "Data size in this replica", bytes);
+    }
+}
