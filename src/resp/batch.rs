@@ -38,7 +38,6 @@ pub(super) struct Sender<'a> {
     pub(super) client: &'a Client,
     /// The node, acting for its user.
     pub(super) node: &'a Node,
-    /// Its read consistency.
     pub(super) consistency: Consistency,
 }
 
@@ -61,7 +60,6 @@ pub(super) struct WriteBounds {
     pub(super) takes_reads: bool,
 }
 
-/// What became of a batch.
 #[derive(Debug)]
 pub(super) enum Outcome {
     /// The outputs of its commands; for reads, of as many as fitted.
@@ -87,7 +85,6 @@ impl Batch {
         Self { shard, commands: Vec::new(), bytes: 0, is_closed: false }
     }
 
-    /// Whether it goes into the log.
     pub(super) fn writes(&self) -> bool {
         self.commands.first().is_some_and(|first| first.writes)
     }

@@ -34,7 +34,6 @@ pub(super) struct Clients {
     last: AtomicU64,
 }
 
-/// A client.
 #[derive(Debug)]
 pub(super) struct Client {
     /// Its unique id.
@@ -67,10 +66,8 @@ pub(super) struct Named {
 /// Whether a client is in a blocking command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// No.
     #[default]
     Not,
-    /// Yes.
     Waits,
     /// It was unblocked, with this reply.
     Ended(Output),
@@ -129,7 +126,6 @@ impl Clients {
         client.asked.store(self.now(), Relaxed);
     }
 
-    /// Answers `CLIENT LIST`.
     pub(super) fn list(&self, words: &[Bytes]) -> Result<Output, Failure> {
         let wanted = match words {
             [] => None,
@@ -221,7 +217,6 @@ impl Clients {
         Ok(Output::Integer(meant.map(|client| client.cut()).count().try_into().unwrap_or(i64::MAX)))
     }
 
-    /// Answers `CLIENT UNBLOCK`.
     pub(super) fn unblock(&self, words: &[Bytes]) -> Result<Output, Failure> {
         let (of, answer) = match words {
             [of] => (of, Output::Nil),
@@ -254,7 +249,6 @@ impl Client {
         self.named.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns its remote address.
     pub(super) fn address(&self) -> SocketAddr {
         self.address
     }
@@ -293,7 +287,6 @@ impl Client {
         }
     }
 
-    /// Marks it as blocked.
     pub(super) fn begin_wait(&self) {
         self.named().wait = Wait::Waits;
     }
@@ -319,7 +312,6 @@ impl Client {
         }
     }
 
-    /// Unblocks it, if it is blocked.
     fn end_wait(&self, answer: Output) -> bool {
         let mut named = self.named();
         let waits = named.wait == Wait::Waits;

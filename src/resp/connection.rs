@@ -19,7 +19,6 @@ use super::port::Port;
 use super::session::Session;
 use super::wire::{Received, Wire};
 
-/// Serves a connection until it closes.
 pub(super) async fn serve<S>(stream: S, port: Arc<Port>, client: Arc<Client>)
 where
     S: AsyncRead + AsyncWrite + Unpin,

@@ -24,7 +24,6 @@ use super::transaction::{copied, is_fcall};
 use super::wire::Wire;
 use crate::access::audit::Actor;
 
-/// How to execute a command.
 enum Dispatch {
     /// In a batch.
     Together(Call),
@@ -188,7 +187,6 @@ impl Session {
         Dispatch::Refused(Failure::from(why))
     }
 
-    /// Decides how a command is executed.
     fn dispatch(&mut self, mut words: Vec<Bytes>) -> Dispatch {
         if let Err(why) = COMMANDS.permit(self, &words) {
             self.note_refusal(&words[0], &words[1..]);

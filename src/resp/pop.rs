@@ -21,7 +21,6 @@ const NO_MEMORY: Failure = Failure::custom(
     "OOM the node has no memory left for blocked commands; wait for fewer keys, or try again later",
 );
 
-/// Executes a blocking call and returns its reply.
 pub(super) async fn pop(
     call: &Call,
     wait: Wait,

@@ -23,7 +23,6 @@ const NO_RETRY_CODE: &[u8] = b"-NOTAPPLIED ";
 /// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Protocol {
-    /// What every client speaks.
     #[default]
     Resp2,
     /// It has a nil and maps of its own.
@@ -47,7 +46,6 @@ impl Answers {
         self.bytes + self.last.len()
     }
 
-    /// Whether there are none.
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -57,7 +55,6 @@ impl Answers {
         self.last.reserve(bytes);
     }
 
-    /// Appends a reply.
     pub(super) fn put(&mut self, output: &Output, protocol: Protocol) {
         match output {
             Output::Nil if protocol == Protocol::Resp3 => self.last.put_slice(b"_\r\n"),
@@ -202,7 +199,6 @@ impl Answers {
         self.last.put_slice(b"\r\n");
     }
 
-    /// Returns them as text, for tests.
     #[cfg(test)]
     pub(super) fn text(&self) -> String {
         let pieces = self.pieces.iter().map(|piece| &piece[..]).chain([&self.last[..]]);
@@ -252,17 +248,14 @@ impl Answers {
     }
 }
 
-/// Returns a map reply.
 pub(super) fn map<const N: usize>(pairs: [(&str, Output); N]) -> Output {
     Output::Map(pairs.into_iter().map(|(name, output)| (text(name), output)).collect())
 }
 
-/// Returns a text reply.
 pub(super) fn text(text: &str) -> Output {
     Output::Bytes(text.to_owned().into())
 }
 
-/// Returns a count reply.
 pub(super) fn count(count: impl TryInto<i64>) -> Output {
     Output::Integer(count.try_into().unwrap_or(i64::MAX))
 }

@@ -51,7 +51,6 @@ impl Session {
         }
     }
 
-    /// Whether the client has yet to log in.
     pub(super) fn needs_login(&self) -> bool {
         self.login_deadline.is_some()
     }

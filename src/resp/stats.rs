@@ -25,7 +25,6 @@ const EVENT: &str = "command";
 /// Latency buckets, by the next power of two in microseconds; the last covers 35 minutes and more.
 const BUCKETS: usize = 32;
 
-/// A port's statistics.
 #[derive(Debug)]
 pub(super) struct Stats {
     /// Indexed by operation number, from 1.
@@ -154,12 +153,10 @@ impl Stats {
         }
     }
 
-    /// Returns what `CONFIG SET` may change.
     pub(super) fn settings(&mut self) -> &mut Settings {
         &mut self.settings
     }
 
-    /// Resets the counts.
     pub(super) fn reset(&mut self) {
         self.commands.fill(Counted::default());
         (self.own, self.hits, self.misses, self.failures) = (0, 0, 0, 0);

@@ -36,7 +36,6 @@ pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     Ok(library)
 }
 
-/// Writes JSON.
 struct Writer<'a> {
     lua: &'a Lua,
     running: &'a Running,
@@ -160,7 +159,6 @@ fn places(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
     Ok((0 < items).then_some(places))
 }
 
-/// Reads JSON.
 struct Reader<'a> {
     lua: &'a Lua,
     running: &'a Running,

@@ -51,7 +51,6 @@ enum Kind {
     Text,
     /// A fixed-length string.
     Fixed,
-    /// Padding.
     Gap,
 }
 

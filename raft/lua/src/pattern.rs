@@ -9,7 +9,6 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::{Running, raised};
 
-/// Most captures in a pattern.
 const CAPTURES_MAX: usize = 32;
 /// Maximum recursion depth, as in later versions of Lua.
 const DEPTH_MAX: usize = 200;
@@ -96,7 +95,6 @@ struct Capture {
 
 #[derive(Clone, Copy, Debug)]
 enum End {
-    /// Not closed yet.
     Open,
     At(usize),
     /// A position capture.

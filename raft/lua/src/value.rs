@@ -63,7 +63,6 @@ pub(super) fn to_lua(lua: &Lua, output: &Output, is_resp3: bool) -> mlua::Result
     }
 }
 
-/// Converts a script's return value to a reply.
 pub(super) fn to_output(value: &Value, running: &Running) -> Result<Output, Failure> {
     Answer { running, bytes_left: limits::ANSWER_BYTES_MAX }.of(value, DEPTH_MAX)
 }

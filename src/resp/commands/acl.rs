@@ -4,9 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::resp::command::CommandFlag::{Admin, Audit};
-use crate::resp::command::CommandHandler::{Async, Now};
-use crate::resp::command::{CommandTable, HandlerResult, Invocation, MANY, Subcommand, is_word};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, echoed, integer};
@@ -19,17 +16,16 @@ use tokio::time::Instant;
 use crate::access::audit::Refused;
 use crate::access::edit::{self, Edit, EditError, UserEdit};
 use crate::access::{DEFAULT_USER, secret};
+use crate::resp::command::CommandFlag::{Admin, Audit};
+use crate::resp::command::CommandHandler::{Async, Now};
+use crate::resp::command::{CommandTable, HandlerResult, Invocation, MANY, Subcommand, is_word};
 use crate::resp::port::Port;
 use crate::resp::reply::{count, map, text};
 
+#[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("CAT", 0..=1, &[], Now(list_category)),
-    Subcommand(
-        "DELUSER",
-        1..=MANY,
-        &[Admin, Audit("ACL DELUSER")],
-        Async(|it| Box::pin(delete_users(it))),
-    ),
+    Subcommand("DELUSER", 1..=MANY, &[Admin, Audit("ACL DELUSER")], Async(|it| Box::pin(delete_users(it)))),
     Subcommand("DRYRUN", 2..=MANY, &[Admin], Now(dry_run)),
     Subcommand("GENPASS", 0..=1, &[], Now(generate_password)),
     Subcommand("GETUSER", 1..=1, &[Admin], Now(get_user)),
@@ -37,12 +33,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("LOG", 0..=1, &[Admin, Audit("ACL LOG RESET")], Now(log)),
     // Each change is on disk before it is answered.
     Subcommand("SAVE", 0..=0, &[Admin], Now(|_| Ok(Output::Done))),
-    Subcommand(
-        "SETUSER",
-        1..=MANY,
-        &[Admin, Audit("ACL SETUSER")],
-        Async(|it| Box::pin(set_user(it))),
-    ),
+    Subcommand("SETUSER", 1..=MANY, &[Admin, Audit("ACL SETUSER")], Async(|it| Box::pin(set_user(it)))),
     Subcommand("USERS", 0..=0, &[Admin], Now(|it| Ok(list(known(&it.session.port)?.users.keys())))),
     Subcommand("WHOAMI", 0..=0, &[], Now(who_am_i)),
 ];
@@ -175,7 +166,6 @@ fn failure(port: &Port, error: &EditError) -> Failure {
     }
 }
 
-/// Reads a rule of `ACL SETUSER`.
 fn parse(table: CommandTable, rule: &Bytes) -> Result<UserEdit, EditError> {
     let invalid = |why: &str| Err(EditError::Invalid(why.to_owned()));
     let rule = match (rule.first(), str::from_utf8(rule)) {

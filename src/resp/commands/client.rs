@@ -16,9 +16,9 @@ use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand, is_word}
 use crate::resp::reply::{Protocol, count, map, text, unknown_or_wrong_arity};
 use crate::resp::session::Session;
 
-/// Most bytes of a name that a client gives itself.
 const NAME_BYTES_MAX: usize = 1 << 10;
 
+#[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("GETNAME", 0..=0, &[], Now(get_name)),
     // Nothing is tracked.
@@ -27,12 +27,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("INFO", 0..=0, &[], Now(describe)),
     Subcommand("KILL", 0..=MANY, &[Admin, Audit("CLIENT KILL")], Now(kill)),
     Subcommand("LIST", 0..=MANY, &[Admin], Now(|it| it.session.port.clients.list(it.args))),
-    Subcommand(
-        "NO-EVICT",
-        1..=1,
-        &[],
-        Now(|it| ignore(it.args, &["ON", "OFF"]).ok_or(SYNTAX_ERROR)),
-    ),
+    Subcommand("NO-EVICT", 1..=1, &[], Now(|it| ignore(it.args, &["ON", "OFF"]).ok_or(SYNTAX_ERROR))),
     Subcommand("NO-TOUCH", 0..=MANY, &[], Now(no_touch)),
     Subcommand("REPLY", 1..=1, &[], Now(|it| ignore(it.args, &["ON"]).ok_or(SYNTAX_ERROR))),
     Subcommand("SETINFO", 2..=2, &[], Now(set_info)),

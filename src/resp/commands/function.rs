@@ -1,9 +1,5 @@
 //! `FUNCTION`: the libraries of the whole cluster.
 
-use super::introspection::help;
-use crate::resp::command::CommandFlag::{Admin, Audit};
-use crate::resp::command::CommandHandler::{Async, Now};
-use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand, is_word};
 use steadfast_codec::limits;
 use steadfast_state::commands::Failure;
 use steadfast_state::commands::args::echoed;
@@ -13,16 +9,16 @@ use steadfast_state::entry::call::Output;
 use steadfast_state::entry::library::{Function, Libraries};
 use tokio::time::Instant;
 
+use super::introspection::help;
+use crate::resp::command::CommandFlag::{Admin, Audit};
+use crate::resp::command::CommandHandler::{Async, Now};
+use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand, is_word};
 use crate::resp::port::Port;
 use crate::resp::reply::{count, map, text};
 
+#[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand(
-        "DELETE",
-        1..=1,
-        &[Admin, Audit("FUNCTION DELETE")],
-        Async(|it| Box::pin(delete(it))),
-    ),
+    Subcommand("DELETE", 1..=1, &[Admin, Audit("FUNCTION DELETE")], Async(|it| Box::pin(delete(it)))),
     Subcommand("FLUSH", 0..=1, &[Admin, Audit("FUNCTION FLUSH")], Async(|it| Box::pin(flush(it)))),
     Subcommand("KILL", 0..=0, &[Admin], Now(|_| Err(NOT_BUSY))),
     Subcommand("LIST", 0..=MANY, &[], Async(|it| Box::pin(list(it)))),

@@ -35,7 +35,6 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("Keyspace", true, keyspace),
 ];
 
-/// Lines of names and values.
 #[derive(Debug, Default)]
 struct Lines(String);
 
@@ -60,7 +59,6 @@ impl Lines {
     }
 }
 
-/// Answers `INFO`.
 pub(super) fn answer(port: &Port, asked: &[Bytes]) -> Output {
     let is_asked = |name: &str, by_default: bool| {
         let names = |names: &[&str]| {

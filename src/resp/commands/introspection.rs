@@ -20,7 +20,6 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("LIST", 0..=MANY, &[], Now(list)),
 ];
 
-/// A data operation or a connection command.
 #[derive(Clone, Copy, Debug)]
 enum AnyCommand {
     Operation(&'static Operation),

@@ -1,6 +1,5 @@
 //! Commands about all keys: `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL`, and those about the keys of a slot.
 
-use crate::resp::command::{HandlerResult, Invocation, is_word};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
@@ -13,6 +12,7 @@ use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
 use tokio::time::Instant;
 
+use crate::resp::command::{HandlerResult, Invocation, is_word};
 use crate::resp::reply::{count, failure, text};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
@@ -94,7 +94,6 @@ pub(super) async fn keys(it: Invocation<'_>) -> HandlerResult {
     if walked.await? { Ok(sorted(keys)) } else { Err("too many keys match; use SCAN".into()) }
 }
 
-/// Answers `CLUSTER COUNTKEYSINSLOT`.
 pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> HandlerResult {
     let mut found = 0_u64;
     let walked = visit(node, b"", |key| {
@@ -104,7 +103,6 @@ pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> HandlerResult {
     walked.await.map(|_| count(found))
 }
 
-/// Answers `CLUSTER GETKEYSINSLOT`.
 pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> HandlerResult {
     let mut keys = Vec::new();
     let walked = visit(node, b"", |key| {

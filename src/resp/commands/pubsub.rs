@@ -10,17 +10,13 @@ use crate::resp::command::CommandHandler::Async;
 use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand};
 use crate::resp::reply::count;
 
+#[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("CHANNELS", 0..=1, &[], Async(|it| Box::pin(channels(it, Channel)))),
     Subcommand("NUMPAT", 0..=0, &[], Async(|it| Box::pin(count_patterns(it)))),
     Subcommand("NUMSUB", 0..=MANY, &[], Async(|it| Box::pin(count_subscribers(it, Channel)))),
     Subcommand("SHARDCHANNELS", 0..=1, &[], Async(|it| Box::pin(channels(it, ShardChannel)))),
-    Subcommand(
-        "SHARDNUMSUB",
-        0..=MANY,
-        &[],
-        Async(|it| Box::pin(count_subscribers(it, ShardChannel))),
-    ),
+    Subcommand("SHARDNUMSUB", 0..=MANY, &[], Async(|it| Box::pin(count_subscribers(it, ShardChannel)))),
 ];
 
 pub(super) async fn publish(it: Invocation<'_>, to: Interest) -> HandlerResult {

@@ -12,15 +12,11 @@ use crate::resp::command::CommandHandler::Now;
 use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand};
 use crate::resp::reply::{count, text, unknown_or_wrong_arity};
 
+#[rustfmt::skip]
 pub(super) const LATENCY: &[Subcommand] = &[
     Subcommand("DOCTOR", 0..=0, &[], Now(|it| Ok(text(&it.session.port.stats().diagnosis())))),
     Subcommand("GRAPH", 1..=1, &[], Now(|it| it.session.port.stats().graph(&it.args[0]))),
-    Subcommand(
-        "HISTOGRAM",
-        0..=MANY,
-        &[],
-        Now(|it| Ok(it.session.port.stats().histograms(it.args))),
-    ),
+    Subcommand("HISTOGRAM", 0..=MANY, &[], Now(|it| Ok(it.session.port.stats().histograms(it.args)))),
     Subcommand("HISTORY", 1..=1, &[], Now(|it| Ok(it.session.port.stats().spikes(&it.args[0])))),
     Subcommand("LATEST", 0..=0, &[], Now(|it| Ok(it.session.port.stats().latest_spike()))),
     Subcommand("RESET", 0..=MANY, &[], Now(|it| Ok(it.session.port.stats().reset_spikes(it.args)))),

@@ -124,7 +124,6 @@ impl WaitQueues {
         self.all().clients
     }
 
-    /// Whether any client waits for this.
     pub(super) fn is_awaited(&self, awaited: &Awaited) -> bool {
         self.all().lines.contains_key(awaited)
     }
@@ -218,7 +217,6 @@ impl QueueState {
 }
 
 impl QueuePlace {
-    /// Joins the queues.
     pub(super) async fn join(queues: &Arc<WaitQueues>, wait: &Wait) -> Result<Self, Failure> {
         let mut place = Self::reserve(queues, wait.awaited.len())?;
         for step in wait.awaited.chunks(STEP_KEYS_MAX) {

@@ -14,7 +14,6 @@ use crate::replica::waits::KeyWait;
 use crate::routing::request::Destination;
 use crate::service::Node;
 
-/// Where to wait for a key.
 #[derive(Debug)]
 pub(crate) enum Waiting {
     /// Here: a place in the key's line.

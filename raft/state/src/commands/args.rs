@@ -65,10 +65,8 @@ const FARTHEST_MS: i64 = i64::MAX - (1 << 44);
 /// Most bytes of a client's word that an error repeats.
 pub const ECHOED_BYTES_MAX: usize = 128;
 
-/// Milliseconds of a second.
-pub const SECOND: i64 = 1_000;
-/// Milliseconds of a millisecond.
-pub const MILLISECOND: i64 = 1;
+pub(crate) const SECOND: i64 = 1_000;
+pub(crate) const MILLISECOND: i64 = 1;
 
 impl Moment {
     /// Returns it in log time.
@@ -88,8 +86,7 @@ impl Moment {
 }
 
 impl<'a> Args<'a> {
-    /// Starts at the first argument of `operation`.
-    pub fn new(operation: &'static Operation, words: &'a [Bytes]) -> Self {
+    pub(crate) fn new(operation: &'static Operation, words: &'a [Bytes]) -> Self {
         Self { operation, words: words.iter(), release: Release::FIRST }
     }
 
@@ -103,18 +100,15 @@ impl<'a> Args<'a> {
         self.release
     }
 
-    /// Takes the next argument.
-    pub fn bytes(&mut self) -> Result<&'a Bytes, Failure> {
+    pub(crate) fn bytes(&mut self) -> Result<&'a Bytes, Failure> {
         self.words.next().ok_or_else(|| self.wrong_number())
     }
 
-    /// Takes a key.
-    pub fn key(&mut self) -> Result<Key, Failure> {
+    pub(crate) fn key(&mut self) -> Result<Key, Failure> {
         Ok(Key::try_from(self.bytes()?.clone())?)
     }
 
-    /// Takes all that is left as keys: one at least.
-    pub fn keys(&mut self) -> Result<Vec<Key>, Failure> {
+    pub(crate) fn keys(&mut self) -> Result<Vec<Key>, Failure> {
         let mut keys = vec![self.key()?];
         while 0 < self.left() {
             keys.push(self.key()?);
@@ -123,7 +117,7 @@ impl<'a> Args<'a> {
     }
 
     /// Takes at least one key, followed by the timeout.
-    pub fn awaited_keys(&mut self) -> Result<Vec<Key>, Failure> {
+    pub(crate) fn awaited_keys(&mut self) -> Result<Vec<Key>, Failure> {
         let mut keys = vec![self.key()?];
         while 1 < self.left() {
             keys.push(self.key()?);
@@ -132,13 +126,11 @@ impl<'a> Args<'a> {
         Ok(keys)
     }
 
-    /// Takes a value.
-    pub fn value(&mut self) -> Result<Value, Failure> {
+    pub(crate) fn value(&mut self) -> Result<Value, Failure> {
         Ok(Value::try_from(self.bytes()?.clone())?)
     }
 
-    /// Takes all that is left as values: one at least.
-    pub fn values(&mut self) -> Result<Vec<Value>, Failure> {
+    pub(crate) fn values(&mut self) -> Result<Vec<Value>, Failure> {
         let mut values = vec![self.value()?];
         while 0 < self.left() {
             values.push(self.value()?);
@@ -147,7 +139,7 @@ impl<'a> Args<'a> {
     }
 
     /// Takes all that is left as pairs of values: one at least.
-    pub fn pairs(&mut self) -> Result<Vec<(Value, Value)>, Failure> {
+    pub(crate) fn pairs(&mut self) -> Result<Vec<(Value, Value)>, Failure> {
         let mut pairs = vec![(self.value()?, self.value()?)];
         while 0 < self.left() {
             pairs.push((self.value()?, self.value()?));
@@ -156,7 +148,7 @@ impl<'a> Args<'a> {
     }
 
     /// Takes a key count, at least one, and that many keys.
-    pub fn counted_keys(
+    pub(crate) fn counted_keys(
         &mut self,
         no_number: Failure,
         none: Failure,
@@ -175,7 +167,7 @@ impl<'a> Args<'a> {
 
     /// Checks that an argument follows the keys. Redis checks arity first: with one key and nothing after it, there
     /// were too few arguments; with several, the key count was wrong.
-    pub fn expect_behind(&self, keys: &[Key]) -> Result<(), Failure> {
+    pub(crate) fn expect_behind(&self, keys: &[Key]) -> Result<(), Failure> {
         match (self.left(), keys.len()) {
             (0, ..=1) => Err(self.wrong_number()),
             (0, _) => Err(SYNTAX_ERROR),
@@ -184,35 +176,37 @@ impl<'a> Args<'a> {
     }
 
     /// Takes the item count, if another argument remains.
-    pub fn count(&mut self) -> Result<Option<usize>, Failure> {
+    pub(crate) fn count(&mut self) -> Result<Option<usize>, Failure> {
         let Some(word) = self.words.next() else { return Ok(None) };
         let count = integer(word).and_then(|count| usize::try_from(count).ok());
         count.map(Some).ok_or(NOT_POSITIVE)
     }
 
-    /// Takes a whole number.
-    pub fn integer(&mut self) -> Result<i64, Failure> {
+    pub(crate) fn integer(&mut self) -> Result<i64, Failure> {
         integer(self.bytes()?).ok_or(NOT_AN_INTEGER)
     }
 
     /// Takes the whole number that the option just read needs.
-    pub fn option_integer(&mut self) -> Result<i64, Failure> {
+    pub(crate) fn option_integer(&mut self) -> Result<i64, Failure> {
         self.expect_for_option(1)?;
         self.integer()
     }
 
     /// Checks that the option just read has its arguments.
-    pub fn expect_for_option(&self, count: usize) -> Result<(), Failure> {
+    pub(crate) fn expect_for_option(&self, count: usize) -> Result<(), Failure> {
         if self.left() < count { Err(SYNTAX_ERROR) } else { Ok(()) }
     }
 
     /// Checks that at most so many optional arguments remain.
-    pub fn expect_at_most(&self, count: usize) -> Result<(), Failure> {
+    pub(crate) fn expect_at_most(&self, count: usize) -> Result<(), Failure> {
         if count < self.left() { Err(SYNTAX_ERROR) } else { Ok(()) }
     }
 
     /// Takes one of these subcommands, each given with its synopsis, and checks its arity.
-    pub fn subcommand(&mut self, known: &[(&'static str, &str)]) -> Result<&'static str, Failure> {
+    pub(crate) fn subcommand(
+        &mut self,
+        known: &[(&'static str, &str)],
+    ) -> Result<&'static str, Failure> {
         let (name, word) = (self.operation.name, self.bytes()?);
         let is = |what: &str| word.eq_ignore_ascii_case(what.as_bytes());
         match known.iter().find(|(what, _)| is(what)) {
@@ -227,14 +221,18 @@ impl<'a> Args<'a> {
     }
 
     /// Takes a time in units of `unit_ms` milliseconds.
-    pub fn moment(&mut self, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Moment, Failure> {
+    pub(crate) fn moment(
+        &mut self,
+        unit_ms: i64,
+        of: fn(i64) -> Moment,
+    ) -> Result<Moment, Failure> {
         let moment = self.integer()?.checked_mul(unit_ms).map(of);
         let is_far = |moment: &Moment| matches!(moment, Moment::In(ms) if FARTHEST_MS < *ms);
         moment.filter(|it| !is_far(it)).ok_or_else(|| self.invalid_expiry())
     }
 
     /// Takes the value of the time option just read, which must be in the future.
-    pub fn option_moment(&mut self, option: &str) -> Result<Moment, Failure> {
+    pub(crate) fn option_moment(&mut self, option: &str) -> Result<Moment, Failure> {
         self.expect_for_option(1)?;
         let moment = match option {
             "EX" => self.moment(SECOND, Moment::In),
@@ -246,33 +244,29 @@ impl<'a> Args<'a> {
     }
 
     /// Takes the next argument if there is one: an option, in capitals.
-    pub fn option(&mut self) -> Option<String> {
+    pub(crate) fn option(&mut self) -> Option<String> {
         let word = self.words.next()?;
         Some(String::from_utf8_lossy(word).to_ascii_uppercase())
     }
 
-    /// Returns how many arguments are left.
-    pub fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.words.len()
     }
 
-    /// Checks that no arguments remain.
-    pub fn end(&self) -> Result<(), Failure> {
+    pub(crate) fn end(&self) -> Result<(), Failure> {
         if self.words.len() == 0 { Ok(()) } else { Err(self.wrong_number()) }
     }
 
     /// Returns the name of the command, as errors have it.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.operation.name.to_ascii_lowercase()
     }
 
-    /// Returns the arity error.
-    pub fn wrong_number(&self) -> Failure {
+    pub(crate) fn wrong_number(&self) -> Failure {
         wrong_arity(self.operation.name)
     }
 
-    /// Returns the error for an invalid expiry.
-    pub fn invalid_expiry(&self) -> Failure {
+    pub(crate) fn invalid_expiry(&self) -> Failure {
         let name = self.name();
         Failure::new(
             FailureKind::InvalidArgument,
@@ -286,8 +280,8 @@ pub const SYNTAX_ERROR: Failure = Failure::invalid("syntax error");
 /// Its error for text that is not a 64-bit integer.
 pub const NOT_AN_INTEGER: Failure = Failure::invalid("value is not an integer or out of range");
 
-/// Its error for an invalid count.
-pub const NOT_POSITIVE: Failure = Failure::invalid("value is out of range, must be positive");
+pub(crate) const NOT_POSITIVE: Failure =
+    Failure::invalid("value is out of range, must be positive");
 
 /// Parses a blocking timeout in seconds. 0 means no timeout.
 pub fn wait_timeout(text: &[u8]) -> Result<Duration, Failure> {

@@ -16,7 +16,6 @@ use crate::keyspace::map::{Map, Pair};
 /// The arguments of all these commands.
 pub const WORDS: &str = "key cursor [MATCH pattern] [COUNT count]";
 
-/// The parsed arguments.
 #[derive(Debug)]
 struct Asked {
     key: Key,

@@ -43,15 +43,12 @@ const fn script(name: &'static str, words: &'static str, summary: &'static str) 
     }
 }
 
-/// Runs a script's source.
-pub const EVAL: Operation = script("EVAL", WORDS, "Runs a Lua script atomically: all or nothing.");
-/// Runs a script by its hash.
-pub const EVALSHA: Operation =
+pub(crate) const EVAL: Operation =
+    script("EVAL", WORDS, "Runs a Lua script atomically: all or nothing.");
+pub(crate) const EVALSHA: Operation =
     script("EVALSHA", HASHED_WORDS, "Runs a script cached on this node, by its SHA-1.");
-/// Runs a read-only script's source.
-pub const EVAL_RO: Operation = script("EVAL_RO", WORDS, "Read-only variant of EVAL.");
-/// Runs a read-only script by its hash.
-pub const EVALSHA_RO: Operation =
+pub(crate) const EVAL_RO: Operation = script("EVAL_RO", WORDS, "Read-only variant of EVAL.");
+pub(crate) const EVALSHA_RO: Operation =
     script("EVALSHA_RO", HASHED_WORDS, "Read-only variant of EVALSHA.");
 /// Calls a function. The receiving node replaces its name with a script.
 pub const FCALL: Operation =
@@ -66,15 +63,12 @@ pub const NO_SCRIPT: Failure = Failure::custom("NOSCRIPT No matching script. Ple
 pub const NOT_BUSY: Failure = Failure::custom("NOTBUSY No scripts in execution right now.");
 /// The only reply of a batch with a script that needs more than a brief run. Clients never see it.
 pub const SLOW: Failure = Failure::fixed(FailureKind::Slow, "the script needs more time");
-/// Its error for commands not allowed in a script.
 const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
-/// The error for a command about all keys.
 const NOT_ALLOWED_HERE: Failure = Failure::fixed(
     FailureKind::Limit,
     "This Redis command is not allowed from script here, though it is in Redis",
 );
 
-/// Validates such a call's arguments.
 fn check(args: &mut Args<'_>) -> Result<(), Failure> {
     args.bytes()?;
     let count = integer(args.bytes()?).ok_or_else(|| {

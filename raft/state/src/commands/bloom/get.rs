@@ -7,7 +7,6 @@ use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
 
-/// Redis's error for a missing filter.
 pub(super) const NOT_FOUND: &str = "not found";
 
 /// The fields of `BF.INFO`: the option that selects each, and its label.

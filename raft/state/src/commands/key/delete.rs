@@ -41,8 +41,7 @@ pub const DELPREFIX: Operation = Operation {
     }),
 };
 
-/// Deletes several keys.
-pub const DEL: Operation = Operation {
+pub(crate) const DEL: Operation = Operation {
     name: "DEL",
     words: "key [key ...]",
     summary: "Deletes keys and returns the number deleted.",

@@ -108,7 +108,6 @@ pub fn check_patterns(words: &[Bytes], slot: Slot) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The parsed arguments.
 #[derive(Debug)]
 struct Sort {
     key: Key,

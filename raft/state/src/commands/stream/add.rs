@@ -109,7 +109,6 @@ pub(crate) const XSETID: Operation = Operation {
     }),
 };
 
-/// Redis's error for a missing key.
 pub(super) const NO_SUCH_KEY: &str = "no such key";
 
 /// Entries that approximate trimming removes together: the size of a Redis stream node.

@@ -12,8 +12,7 @@ use crate::entry::increment::{Increment, IncrementError, TtlPolicy};
 use crate::keyspace::stored::Plain;
 use crate::permissions::Category;
 
-/// Adds one.
-pub const INCR: Operation = Operation {
+pub(crate) const INCR: Operation = Operation {
     name: "INCR",
     words: "key",
     summary: "Increments an integer by one.",
@@ -22,8 +21,7 @@ pub const INCR: Operation = Operation {
     run: Run::Write(|args| Ok(add(args.key()?, 1))),
 };
 
-/// Subtracts one.
-pub const DECR: Operation = Operation {
+pub(crate) const DECR: Operation = Operation {
     name: "DECR",
     words: "key",
     summary: "Decrements an integer by one.",
@@ -32,8 +30,7 @@ pub const DECR: Operation = Operation {
     run: Run::Write(|args| Ok(add(args.key()?, -1))),
 };
 
-/// Adds an amount.
-pub const INCRBY: Operation = Operation {
+pub(crate) const INCRBY: Operation = Operation {
     name: "INCRBY",
     words: "key increment",
     summary: "Increments an integer.",
@@ -42,8 +39,7 @@ pub const INCRBY: Operation = Operation {
     run: Run::Write(|args| Ok(add(args.key()?, args.integer()?))),
 };
 
-/// Subtracts an amount.
-pub const DECRBY: Operation = Operation {
+pub(crate) const DECRBY: Operation = Operation {
     name: "DECRBY",
     words: "key decrement",
     summary: "Decrements an integer.",
@@ -55,8 +51,7 @@ pub const DECRBY: Operation = Operation {
     }),
 };
 
-/// Adds a float.
-pub const INCRBYFLOAT: Operation = Operation {
+pub(crate) const INCRBYFLOAT: Operation = Operation {
     name: "INCRBYFLOAT",
     words: "key increment",
     summary: "Increments a floating-point number.",

@@ -96,7 +96,6 @@ enum How {
     First,
 }
 
-/// The parsed arguments.
 #[derive(Debug)]
 struct Asked {
     how: How,

@@ -150,28 +150,24 @@ pub(crate) const GEOSEARCHSTORE: Operation = Operation {
     }),
 };
 
-/// Finds places around a point.
-pub const GEORADIUS: Operation = radius(
+pub(crate) const GEORADIUS: Operation = radius(
     "GEORADIUS",
     "key longitude latitude radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     "Like GEOSEARCH with FROMLONLAT and BYRADIUS.",
     around_point,
 );
 
-/// Its read-only variant.
-pub const GEORADIUS_RO: Operation =
+pub(crate) const GEORADIUS_RO: Operation =
     radius("GEORADIUS_RO", GEORADIUS.words, "Same as GEORADIUS.", around_point);
 
-/// Finds places around a member.
-pub const GEORADIUSBYMEMBER: Operation = radius(
+pub(crate) const GEORADIUSBYMEMBER: Operation = radius(
     "GEORADIUSBYMEMBER",
     "key member radius M|KM|FT|MI [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     "Like GEOSEARCH with FROMMEMBER and BYRADIUS.",
     around_member,
 );
 
-/// Its read-only variant.
-pub const GEORADIUSBYMEMBER_RO: Operation = radius(
+pub(crate) const GEORADIUSBYMEMBER_RO: Operation = radius(
     "GEORADIUSBYMEMBER_RO",
     GEORADIUSBYMEMBER.words,
     "Same as GEORADIUSBYMEMBER.",
@@ -437,7 +433,6 @@ impl Area {
     }
 }
 
-/// The parsed arguments.
 #[derive(Debug)]
 struct Search {
     centre: Centre,

@@ -48,7 +48,6 @@ pub struct Scored<'a> {
 const SCORE_BYTES: usize = 8;
 /// How many members a pass over all of them handles in the time that one is looked up and changed.
 const PASS_ITEMS_PER_CHANGE: usize = 32;
-/// The sign of a floating-point number.
 const SIGN: u64 = 1 << 63;
 
 /// The hint in errors for sorted-set replies that are too large.

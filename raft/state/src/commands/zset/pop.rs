@@ -66,7 +66,6 @@ pub(crate) const BZMPOP: Operation = Operation {
     }),
 };
 
-/// An end of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Min,

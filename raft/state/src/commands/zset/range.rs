@@ -154,7 +154,6 @@ enum Ends {
     Names(Name, Name),
 }
 
-/// A range that is asked for.
 #[derive(Debug)]
 struct Asked {
     ends: Ends,

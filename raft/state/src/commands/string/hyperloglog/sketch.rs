@@ -39,7 +39,6 @@ const NOT_A_SKETCH: Failure =
     Failure::fixed(FailureKind::WrongType, "Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Failure = Failure::custom("INVALIDOBJ Corrupted HLL object detected");
 
-/// A HyperLogLog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Sketch {
     /// Index and rank of the registers that are not zero, by index.
