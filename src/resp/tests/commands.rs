@@ -17,7 +17,7 @@ fn commands_say_where_their_keys_are() {
         assert_eq!(ask("GETKEYS BLPOP a b 0").await, "*2 $1 a $1 b");
         assert_eq!(ask("INFO publish").await, "*1 *6 $7 publish :3 *1 +pubsub :0 :0 :0");
         assert_eq!(ask("GETKEYS MSET a 1 b 2").await, "*2 $1 a $1 b");
-        assert_eq!(ask("GETKEYS PING").await, "-ERR The command has no key arguments");
+        assert_eq!(ask("GETKEYS PING").await, "-ERR Invalid command specified");
         assert_eq!(ask("NOSUCH").await, "-ERR unknown subcommand 'NOSUCH'. Try COMMAND HELP.");
         let count = ask("COUNT").await;
         assert!(ask("").await.starts_with(&format!("*{} ", &count[1..])));

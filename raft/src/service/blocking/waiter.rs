@@ -48,8 +48,8 @@ pub(super) async fn wait_for_key<W: KeyWaiter>(
             }
         };
         let is_woken = tokio::select! {
-            // A key that changes all the time must not hide a deadline.
             biased;
+            // A key that changes all the time must not hide a deadline.
             () = waiter.pause(registration.is_some()) => false,
             () = woken => true,
         };
