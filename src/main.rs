@@ -272,27 +272,24 @@ mod tests {
         }
     }
 
-    /// Returns a row for each command that does something, as `docs/cli.md` has it.
-    fn rows(command: &clap::Command, path: &str) -> String {
+    /// Returns the name and description of each command that has no subcommands.
+    fn rows(command: &clap::Command, path: &str) -> Vec<[String; 2]> {
         let shown = |below: &&clap::Command| !below.is_hide_set() && below.get_name() != "help";
-        let below = command.get_subcommands().filter(shown).map(|below| {
+        let below = command.get_subcommands().filter(shown).flat_map(|below| {
             let path = format!("{path} {}", below.get_name());
             if below.has_subcommands() {
                 return rows(below, &path);
             }
             let about = below.get_about().map(ToString::to_string).unwrap_or_default();
-            format!("| `{}` | {about} |\n", path.trim_start())
+            vec![[format!("`{}`", path.trim_start()), about]]
         });
         below.collect()
     }
 
     #[test]
-    fn the_document_has_every_command() {
+    fn the_reference_lists_every_cli_command() {
         let tools = tools::TOOLS.iter().map(tools::Tool::listed);
-        let table = rows(&Args::command().subcommands(tools), "");
-        assert!(table.contains("| `cluster status` | "), "{table}");
-        let document = include_str!("../docs/cli.md");
-        assert!(document.contains(&table), "docs/cli.md must have this table:\n{table}");
+        reference::check_table("cli.md", "Commands", rows(&Args::command().subcommands(tools), ""));
     }
 
     #[test]

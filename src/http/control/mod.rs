@@ -146,10 +146,10 @@ mod tests {
         let limits = limits_of(&set, 500);
         assert_eq!(limits.memory_bytes_max, Some(5 << 20));
         assert_eq!(limits.log_bytes_max, 96 << 20);
-        let document = include_str!("../../../docs/http.md");
+        let document = include_str!("../../../docs/reference/limits.md");
         let named = serde_json::to_value(limits).expect("JSON");
         for name in named.as_object().expect("an object").keys() {
-            assert!(document.contains(&format!("`{name}`")), "docs/http.md lacks {name}");
+            assert!(document.contains(&format!("`{name}`")), "the reference lacks {name}");
         }
     }
 }

@@ -261,7 +261,7 @@ error_codes! {
         advice: "fix the cause, and resume from that line with `first_line`";
     /// a listed node already belongs to a cluster
     InitConflict = "init-conflict", 409, "A node already belongs to a cluster",
-        advice: "see [bootstrapping](operate.md#found-the-cluster)",
+        advice: "see [bootstrapping](operate.md#bootstrap)",
         hint: "see `steadfast cluster status`; a node can belong to only one cluster. If an \
             earlier list was wrong, see docs/operate.md";
     /// a listed node is unreachable; nothing changed
@@ -281,7 +281,7 @@ error_codes! {
     JustStarted = "just-started", 409, "The node cannot lead the shard now",
         advice: "try again in a second",
         hint: "try again in a second";
-    /// one key would exceed a quarter of `memory_max` with [eviction](operate.md#full) on
+    /// one key would exceed a quarter of `memory_max` with [eviction](memory.md#eviction) on
     KeyFull = "key-full", 507, "The key would use too much memory",
         advice: "split it over several keys, or remove elements",
         hint: "split it over several keys, or remove items; with eviction on, one key is limited \
@@ -370,7 +370,7 @@ error_codes! {
         advice: "set that header";
     /// `/readyz`: the node is not ready for requests
     NotReady = "not-ready", 503, "This node is not ready",
-        advice: "`detail` says why; a node that is [catching up](operate.md#ready) needs only time";
+        advice: "`detail` says why; a node that is [catching up](monitoring.md#readiness) needs only time";
     /// a node on an older release does not support this operation
     OldRelease = "old-release", 503, "A node runs an earlier release",
         advice: "upgrade all nodes; `steadfast node list` shows the version of each",
@@ -456,7 +456,7 @@ error_codes! {
             leads";
     /// the token or password is missing, wrong or expired
     Unauthorized = "unauthorized", 401, "Authentication required",
-        advice: "use the [cluster token](security.md#the-token), or one listed by `steadfast user \
+        advice: "use the [cluster token](security.md#cluster-token), or one listed by `steadfast user \
             list`",
         hint: "send the header `Authorization: Bearer TOKEN`, or a user name and password as with \
             `curl -u NAME`; commands take --token-file FILE or STEADFAST_TOKEN_FILE. Clients drop \
@@ -497,6 +497,16 @@ mod tests {
             _ => fs::read_to_string(path).unwrap(),
         };
         fs::read_dir(folder).unwrap().map(|entry| read(&entry.unwrap().path())).collect()
+    }
+
+    #[test]
+    fn the_reference_lists_every_code() {
+        let rows = ErrorCode::ALL.iter().map(|code| {
+            let ErrorSpec { name, statuses, meaning, advice, .. } = *code.spec();
+            let statuses: Vec<_> = statuses.iter().map(u16::to_string).collect();
+            [format!("`{name}`"), statuses.join(", "), meaning.into(), advice.into()]
+        });
+        crate::reference::check_table("error-codes.md", "Codes", rows);
     }
 
     #[test]

@@ -167,9 +167,29 @@ pub(crate) fn command_rule(rule: &str) -> Result<String, EditError> {
 
 #[cfg(test)]
 mod tests {
+    use steadfast_state::commands::OPERATIONS;
     use steadfast_state::commands::args::Arity;
 
     use super::*;
+    use crate::reference::check_table;
+
+    #[test]
+    fn the_reference_lists_every_redis_command() {
+        let row = |name: &str, synopsis: &str, summary: &str| {
+            let synopsis =
+                if synopsis.is_empty() { String::new() } else { format!("`{synopsis}`") };
+            [format!("`{name}`"), synopsis, summary.to_owned()]
+        };
+        // These are one shard's part of a request to the whole cluster.
+        let internal = ["DBSIZE", "DELPREFIX", "RANDOMKEY"];
+        let mut data: Vec<_> =
+            OPERATIONS.iter().filter(|it| !internal.contains(&it.name)).collect();
+        data.sort_by_key(|it| it.name);
+        let data = data.iter().map(|it| row(it.name, it.words, it.summary));
+        check_table("commands.md", "Data commands", data);
+        let connection = COMMANDS.0.iter().map(|it| row(it.name, it.synopsis, it.summary));
+        check_table("commands.md", "Connection and server commands", connection);
+    }
 
     #[test]
     fn synopses_agree_with_arities_and_subcommands() {

@@ -45,27 +45,3 @@ fn operations_keep_their_numbers() {
     });
     assert_eq!(numbered.collect::<Vec<_>>().join(", "), NUMBERS);
 }
-
-/// The manual is generated from the operations' declarations.
-#[test]
-fn the_manual_lists_all_operations() {
-    let internal = ["DBSIZE", "DELPREFIX", "RANDOMKEY"];
-    let mut listed: Vec<_> = OPERATIONS.iter().filter(|it| !internal.contains(&it.name)).collect();
-    listed.sort_by_key(|it| it.name);
-    let row = |it: &&&Operation| {
-        // A bar would end the cell.
-        let words = it.words.replace('|', "\\|");
-        let words = if words.is_empty() { words } else { format!("`{words}`") };
-        format!("| `{}` | {words} | {} |\n", it.name, it.summary)
-    };
-    let table: String = listed.iter().map(row).collect();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/redis.md");
-    let mut manual = std::fs::read_to_string(path).unwrap();
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some_and(|it| it == "1") {
-        let heading = "| Command | Words | |\n|---|---|---|\n";
-        let start = manual.find(heading).unwrap() + heading.len();
-        manual.replace_range(start..=start + manual[start..].find("\n\n").unwrap(), &table);
-        std::fs::write(path, &manual).unwrap();
-    }
-    assert!(manual.contains(&table), "UPDATE_GOLDENFILES=1 updates the table in docs/redis.md");
-}
