@@ -9,7 +9,6 @@ use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::Transacted;
-use steadfast_state::commands::Operation;
 use steadfast_state::entry::call::{Call, Output};
 use tokio::time::Instant;
 
@@ -76,7 +75,7 @@ impl Pending {
     }
 
     pub(super) fn reply_bytes_max(&self) -> usize {
-        reply_bytes_max(&self.call)
+        self.call.reply_bytes_max()
     }
 }
 
@@ -104,7 +103,7 @@ impl Batch {
         let Some(first) = self.commands.first() else { return true };
         let fits_kind = if first.writes {
             self.commands.len() < bounds.commands_max
-                && (next.writes || bounds.takes_reads && !may_search_long(&next.call))
+                && (next.writes || bounds.takes_reads && !next.call.may_search_long())
         } else {
             self.commands.len() < limits::BATCH_CALLS_MAX && !next.writes
         };
@@ -134,7 +133,7 @@ impl Batch {
         let started = Instant::now();
         let deadline = started + if is_logged { write } else { read };
         let shares_limits =
-            is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < reply_bytes_max(it));
+            is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let result = if has_overflow || shares_limits {
             Box::pin(node.transact(Vec::new(), calls.clone(), deadline)).await
         } else {
@@ -183,47 +182,4 @@ pub(super) fn depends_on_commands(error: &RequestError) -> bool {
                 | Refusal::KeyFull { .. }
         )
     )
-}
-
-fn name(call: &Call) -> &'static str {
-    Operation::numbered(call.operation).map_or("", |operation| operation.name)
-}
-
-/// Returns about how large a call's reply can be; 0 if it takes a few bytes. Leaving an operation out only costs speed.
-pub(super) fn reply_bytes_max(call: &Call) -> usize {
-    let gets = || call.words.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
-    match name(call) {
-        "SET" if !gets() => 0,
-        "SET" | "GET" | "GETSET" | "GETDEL" | "GETEX" | "HGET" | "LMOVE" | "RPOPLPUSH" => {
-            limits::VALUE_BYTES_MAX
-        }
-        "LPOP" | "RPOP" | "SPOP" if call.words.len() == 1 => limits::VALUE_BYTES_MAX,
-        "SETEX" | "PSETEX" | "SETNX" | "MSET" | "MSETNX" | "APPEND" | "SETBIT" | "SETRANGE"
-        | "INCR" | "INCRBY" | "DECR" | "DECRBY" | "STRLEN" | "PFADD" | "BF.ADD" | "DEL"
-        | "UNLINK" | "EXISTS" | "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" | "PERSIST"
-        | "TTL" | "PTTL" | "RENAME" | "RESTORE" | "HSET" | "HMSET" | "HSETNX" | "HDEL"
-        | "HINCRBY" | "HLEN" | "LPUSH" | "RPUSH" | "LTRIM" | "LLEN" | "SADD" | "SREM" | "SCARD"
-        | "SISMEMBER" | "ZADD" | "ZINCRBY" | "ZREM" | "ZCARD" | "ZSCORE" | "ZREMRANGEBYRANK"
-        | "ZREMRANGEBYSCORE" | "XADD" | "XACK" | "XDEL" | "XTRIM" | "XLEN" => 0,
-        _ => limits::ANSWER_BYTES_MAX,
-    }
-}
-
-/// Whether a read may visit far more items than it returns. Readers run it in the background; in the log it would
-/// block the shard.
-fn may_search_long(call: &Call) -> bool {
-    let name = name(call);
-    let starts = [
-        "SINTER",
-        "SUNION",
-        "SDIFF",
-        "ZINTER",
-        "ZUNION",
-        "ZDIFF",
-        "SORT",
-        "GEOSEARCH",
-        "GEORADIUS",
-    ];
-    starts.iter().any(|start| name.starts_with(start))
-        || matches!(name, "LCS" | "LPOS" | "PFCOUNT" | "BITCOUNT" | "BITPOS" | "XPENDING" | "XINFO")
 }

@@ -13,7 +13,6 @@ use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::request::Condition;
 use tokio::time::Instant;
 
-use super::batch::reply_bytes_max;
 use super::parser::memory_bytes;
 use super::port::Port;
 use crate::listener::Reservation;
@@ -92,7 +91,7 @@ impl Transaction {
     /// Returns about how large the reply to `EXEC` can be; 0 if it is short.
     pub(super) fn reply_bytes_max(&self) -> usize {
         let calls = self.queue.iter().flat_map(|queue| &queue.calls);
-        calls.map(reply_bytes_max).sum::<usize>().min(limits::ANSWER_BYTES_MAX)
+        calls.map(Call::reply_bytes_max).sum::<usize>().min(limits::ANSWER_BYTES_MAX)
     }
 
     /// Answers `MULTI`.

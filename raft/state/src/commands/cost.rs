@@ -1,63 +1,156 @@
-//! How long a call may take, judged before it runs, so that slow work stays off the threads that serve other shards.
+//! How long a call may take and how large its reply may be, judged before it runs: slow work stays off the threads that
+//! serve other shards, and large replies out of shared batches.
 //!
 //! A *step* is about one lookup and change in a tree: a microsecond or two. Estimates are generous and affect no result.
 
-use super::{Operation, Run};
+use steadfast_codec::limits;
+
+use super::Operation;
 use crate::entry::call::Call;
 use crate::keyspace::Keyspace;
 
 /// The estimate for work that only the limits of a call bound.
-pub const UNBOUNDED: u64 = u32::MAX as u64;
+const UNBOUNDED_STEPS: u64 = u32::MAX as u64;
 
 /// Accounted bytes of a collection for each step of visiting all its items.
 const COLLECTION_BYTES_PER_STEP: u64 = 32;
 /// Bytes of a string that one step copies or counts.
 const STRING_BYTES_PER_STEP: u64 = 4 << 10;
 /// Steps for the longest string.
-const STRING_STEPS_MAX: u64 =
-    steadfast_codec::limits::VALUE_BYTES_MAX as u64 / STRING_BYTES_PER_STEP;
+const STRING_STEPS_MAX: u64 = limits::VALUE_BYTES_MAX as u64 / STRING_BYTES_PER_STEP;
 /// Steps for decoding and merging a HyperLogLog.
 const SKETCH_STEPS: u64 = 32;
 /// Steps for the largest table of `LCS`.
 const LCS_STEPS: u64 = 1 << 14;
 
-/// Returns the steps of a call in an entry. Operations that are not named here may visit all that their keys hold.
-pub fn steps(call: &Call, keyspace: &Keyspace) -> u64 {
-    let Some(operation) = Operation::numbered(call.operation) else { return 0 };
-    let string = |key| {
-        keyspace.key_bytes(key).saturating_sub(keyspace.collection_bytes(key))
-            / STRING_BYTES_PER_STEP
-    };
-    let collection = |key| keyspace.collection_bytes(key) / COLLECTION_BYTES_PER_STEP;
-    let data_steps = match operation.name {
-        "SET" | "SETEX" | "PSETEX" | "SETNX" | "GETSET" | "GETDEL" | "MSET" | "MSETNX" | "GET"
-        | "MGET" | "DEL" | "UNLINK" | "EXISTS" | "TYPE" | "TTL" | "PTTL" | "INCR" | "INCRBY"
-        | "DECR" | "DECRBY" | "HSET" | "HMSET" | "HSETNX" | "HDEL" | "HINCRBY" | "HGET"
-        | "HMGET" | "HLEN" | "SADD" | "SREM" | "SISMEMBER" | "SCARD" | "LPUSH" | "RPUSH"
-        | "LLEN" | "LMOVE" | "RPOPLPUSH" | "BLPOP" | "BRPOP" | "BLMOVE" | "BRPOPLPUSH"
-        | "LTRIM" | "ZADD" | "ZINCRBY" | "ZREM" | "ZSCORE" | "ZCARD" | "BZPOPMIN" | "BZPOPMAX"
-        | "XADD" | "XTRIM" | "XACK" | "XLEN" => 0,
-        "LPOP" | "RPOP" | "SPOP" | "ZPOPMIN" | "ZPOPMAX" if call.words.len() == 1 => 0,
-        // A string is stored again with its new deadline.
-        "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" | "PERSIST" => {
-            call.keys().map(string).sum()
-        }
-        "SETBIT" | "SETRANGE" | "BITFIELD" => STRING_STEPS_MAX,
-        "PFADD" => SKETCH_STEPS,
-        // Their work does not depend on the size of their keys alone.
-        "DELPREFIX" | "SORT_RO" | "SRANDMEMBER" | "HRANDFIELD" | "ZRANDMEMBER" => UNBOUNDED,
-        _ if matches!(operation.run, Run::Copy(_)) => UNBOUNDED,
-        _ => call.keys().map(|key| string(key) + collection(key)).sum(),
-    };
-    call.words.len() as u64 + data_steps + string_steps(call)
+/// What an operation declares of its work and its reply. [`Cost::KEYS`] is safe for most; a closer one is faster.
+#[derive(Clone, Copy, Debug)]
+pub struct Cost {
+    work: Work,
+    reply: ReplySize,
+    searches: bool,
 }
 
-/// Returns the steps of a call that scans strings, which its budget of items does not bound.
-pub fn string_steps(call: &Call) -> u64 {
-    match Operation::numbered(call.operation).map(|it| it.name) {
-        Some("LCS") => LCS_STEPS,
-        Some("PFCOUNT" | "PFMERGE") => call.words.len() as u64 * SKETCH_STEPS,
-        Some("BITCOUNT" | "BITPOS") => STRING_STEPS_MAX,
-        _ => 0,
+/// What the steps of a call depend on besides its arguments.
+#[derive(Clone, Copy, Debug)]
+enum Work {
+    Fixed(u64),
+    /// The strings of its keys.
+    Strings,
+    /// All that its keys hold.
+    Keys,
+    /// Nothing without a count, and else the same.
+    Pop,
+    /// The same, and a scan of strings.
+    Scan {
+        steps: u64,
+        steps_per_word: u64,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ReplySize {
+    Short,
+    ValueWithGet,
+    Value,
+    Any,
+}
+
+impl Cost {
+    /// It may visit all that its keys hold.
+    pub(crate) const KEYS: Self = Self::of(Work::Keys);
+    /// It visits about one item for each argument.
+    pub(crate) const ARGUMENTS: Self = Self::of(Work::Fixed(0));
+    /// It takes one item, unless a count follows its key.
+    pub(crate) const POP: Self = Self::of(Work::Pop);
+    /// It stores a string again, but leaves a collection in place.
+    pub(crate) const STRINGS: Self = Self::of(Work::Strings);
+    /// It may write the longest string.
+    pub(crate) const LONGEST_STRING: Self = Self::of(Work::Fixed(STRING_STEPS_MAX));
+    /// It changes one HyperLogLog.
+    pub(crate) const SKETCH: Self = Self::of(Work::Fixed(SKETCH_STEPS));
+    /// It merges one for each argument.
+    pub(crate) const SKETCHES: Self =
+        Self::of(Work::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
+    /// It scans the bits of a string.
+    pub(crate) const BIT_SCAN: Self =
+        Self::of(Work::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
+    /// It fills the table of `LCS`.
+    pub(crate) const LCS: Self = Self::of(Work::Scan { steps: LCS_STEPS, steps_per_word: 0 });
+    /// Its work does not depend on the size of its keys alone.
+    pub(crate) const UNBOUNDED: Self = Self::of(Work::Fixed(UNBOUNDED_STEPS));
+
+    const fn of(work: Work) -> Self {
+        Self { work, reply: ReplySize::Any, searches: false }
+    }
+
+    /// Its reply takes a few bytes.
+    pub(crate) const fn short_reply(self) -> Self {
+        Self { reply: ReplySize::Short, ..self }
+    }
+
+    /// Its reply is one value; for a pop, unless it has a count.
+    pub(crate) const fn value_reply(self) -> Self {
+        Self { reply: ReplySize::Value, ..self }
+    }
+
+    /// Its reply is one value with the option `GET`, and else short.
+    pub(crate) const fn value_reply_with_get(self) -> Self {
+        Self { reply: ReplySize::ValueWithGet, ..self }
+    }
+
+    /// As a read, it may visit far more items than it returns.
+    pub(crate) const fn searching(self) -> Self {
+        Self { searches: true, ..self }
+    }
+}
+
+impl Call {
+    fn cost(&self) -> Cost {
+        Operation::numbered(self.operation).map_or(Cost::KEYS, |operation| operation.cost)
+    }
+
+    /// Returns its steps in an entry.
+    pub(crate) fn steps(&self, keyspace: &Keyspace) -> u64 {
+        let string = |key| {
+            keyspace.key_bytes(key).saturating_sub(keyspace.collection_bytes(key))
+                / STRING_BYTES_PER_STEP
+        };
+        let collection = |key| keyspace.collection_bytes(key) / COLLECTION_BYTES_PER_STEP;
+        let data_steps = match self.cost().work {
+            Work::Fixed(steps) => steps,
+            Work::Strings => self.keys().map(string).sum(),
+            Work::Pop if self.words.len() == 1 => 0,
+            _ if self.copies() => UNBOUNDED_STEPS,
+            Work::Keys | Work::Pop | Work::Scan { .. } => {
+                self.keys().map(|key| string(key) + collection(key)).sum()
+            }
+        };
+        self.words.len() as u64 + data_steps + self.string_steps()
+    }
+
+    /// Returns its steps of scanning strings, which its budget of items does not bound.
+    pub(super) fn string_steps(&self) -> u64 {
+        let Work::Scan { steps, steps_per_word } = self.cost().work else { return 0 };
+        steps + steps_per_word * self.words.len() as u64
+    }
+
+    /// Returns about how large its reply can be; 0 if it takes a few bytes.
+    pub fn reply_bytes_max(&self) -> usize {
+        let Cost { work, reply, .. } = self.cost();
+        let gets = || self.words.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
+        let has_count = matches!(work, Work::Pop) && self.words.len() != 1;
+        match reply {
+            ReplySize::ValueWithGet if gets() => limits::VALUE_BYTES_MAX,
+            ReplySize::Value if !has_count => limits::VALUE_BYTES_MAX,
+            ReplySize::Short | ReplySize::ValueWithGet => 0,
+            ReplySize::Value | ReplySize::Any => limits::ANSWER_BYTES_MAX,
+        }
+    }
+
+    /// Whether it is a read that may visit far more items than it returns. Readers run it in the background; in the log
+    /// it would block the shard.
+    pub fn may_search_long(&self) -> bool {
+        self.cost().searches
     }
 }

@@ -52,6 +52,7 @@ mod tests;
 use crate::keyspace::{Changes, Edit, Keyspace, View};
 use args::{Args, Arity};
 use context::CallContext;
+use cost::Cost;
 use script::Stage;
 
 /// Redis's error for a key of the wrong type.
@@ -295,6 +296,8 @@ pub struct Operation {
     pub category: crate::permissions::Category,
     /// Which of its arguments are keys.
     pub keys: Keys,
+    /// How much it may do and return.
+    pub cost: Cost,
     /// What it does.
     pub run: Run,
 }
@@ -483,7 +486,7 @@ pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut context: Call
     let (mut visited, mut built) = (0, 0);
     for call in calls {
         let view = keyspace.view(now, context);
-        let steps = usize::try_from(cost::string_steps(call)).unwrap_or(usize::MAX);
+        let steps = usize::try_from(call.string_steps()).unwrap_or(usize::MAX);
         let output = view.visits().take(steps).map_or_else(Output::from, |()| read(call, &view));
         (bytes, visited) = (bytes + output.bytes(), visited + view.visited());
         let ran_out = output.failed_with(FailureKind::TooManyVisits);

@@ -20,6 +20,7 @@ use steadfast_codec::types::{LogTime, Slot};
 
 use super::args::{Args, NOT_AN_INTEGER, integer};
 use super::context::CallContext;
+use super::cost::Cost;
 use super::{Failure, FailureKind, Keys, Operation, Run, read, run_call};
 use crate::entry::access::Rights;
 use crate::entry::call::{Call, Output, Published, ScriptTime};
@@ -39,6 +40,7 @@ const fn script(name: &'static str, words: &'static str, summary: &'static str) 
         summary,
         category: Category::Scripting,
         keys: Keys::COUNTED_BY_SECOND,
+        cost: Cost::KEYS,
         run: Run::Script(check),
     }
 }

@@ -3,7 +3,6 @@
 use steadfast_codec::{Encode, limits};
 
 use super::{Growth, State};
-use crate::commands::cost;
 use crate::commands::string::increment::SUM_BYTES_MAX;
 use crate::entry::call::Call;
 use crate::entry::request::{KeyCommand, RequestMode, WriteRequest};
@@ -34,7 +33,7 @@ impl State {
     /// Returns the steps of applying one command now.
     pub fn command_steps(&self, command: &Command) -> u64 {
         let Some(request) = command.request() else { return ITEM_STEPS };
-        let calls = request.calls().map(|call| cost::steps(call, &self.keyspace));
+        let calls = request.calls().map(|call| call.steps(&self.keyspace));
         ITEM_STEPS * request.items() as u64 + calls.sum::<u64>()
     }
 

@@ -7,6 +7,7 @@ use steadfast_codec::types::{Key, Value};
 use super::get::NOT_FOUND;
 use super::{Bloom, CAPACITY_MAX, EXPANSION_MAX, HASHES_MAX, Header, address, is_record};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
+use crate::commands::cost::Cost;
 use crate::commands::number::float;
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
@@ -18,6 +19,7 @@ pub(crate) const BF_RESERVE: Operation = Operation {
     summary: "Creates an empty Bloom filter.",
     category: Category::Bloom,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, hashes, capacity) = (args.key()?, hashes(args)?, capacity(args)?);
         let (mut factor, mut scales) = (None, true);
@@ -47,6 +49,7 @@ pub(crate) const BF_ADD: Operation = Operation {
     summary: "Adds an item to a Bloom filter and returns whether it is new.",
     category: Category::Bloom,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.short_reply(),
     run: Run::Copy(|args| {
         let (key, item) = (args.key()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -64,6 +67,7 @@ pub(crate) const BF_MADD: Operation = Operation {
     summary: "Adds items to a Bloom filter and returns whether each is new.",
     category: Category::Bloom,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Copy(|args| Ok(add_all(args.key()?, Some(Header::DEFAULT), args.values()?))),
 };
 

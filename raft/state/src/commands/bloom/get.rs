@@ -3,6 +3,7 @@
 use steadfast_codec::types::Value;
 
 use super::Bloom;
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -24,6 +25,7 @@ pub(crate) const BF_EXISTS: Operation = Operation {
     summary: "Returns 1 if an item was probably added to a Bloom filter, and 0 if it certainly was not.",
     category: Category::Bloom,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, item) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| Ok(exists(view.find(&key)?, &item))))
@@ -50,6 +52,7 @@ pub(crate) const BF_CARD: Operation = Operation {
     summary: "Returns the number of unique items added to a Bloom filter.",
     category: Category::Bloom,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -64,6 +67,7 @@ pub(crate) const BF_INFO: Operation = Operation {
     summary: "Returns a Bloom filter's capacity, allocated bytes, sub-filters, items and expansion rate, or one of them.",
     category: Category::Bloom,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let key = args.key()?;
         let field = args.option().map(|option| FIELDS.iter().position(|it| it.0 == option));

@@ -7,6 +7,7 @@ use steadfast_codec::types::{LogTime, Value};
 
 use super::{END_MAX, Hash, Seen};
 use crate::commands::args::{Args, MILLISECOND, Moment, NOT_AN_INTEGER, SECOND, integer};
+use crate::commands::cost::Cost;
 use crate::commands::key::expire::Only;
 use crate::commands::{Failure, FailureKind, Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
@@ -18,6 +19,7 @@ pub(crate) const HEXPIRE: Operation = Operation {
     summary: "Sets the TTL of hash fields in seconds. Returns per field: 1 if set, 0 if the condition failed, 2 if deleted, -2 if missing.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
 
@@ -51,6 +53,7 @@ pub(crate) const HPERSIST: Operation = Operation {
     summary: "Removes the TTL of hash fields. Returns per field: 1 if removed, -1 if it had none, -2 if missing.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, fields(args)?);
         Ok(Box::new(move |edit| {
@@ -102,6 +105,7 @@ pub(crate) const HGETEX: Operation = Operation {
     summary: "Returns the values of hash fields and sets their expiry.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, asked) = (args.key()?, Asked::parse(args, Width::Names)?);
         Ok(Box::new(move |edit| {
@@ -154,6 +158,7 @@ pub(crate) const HSETEX: Operation = Operation {
     summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, asked) = (args.key()?, Asked::parse(args, Width::Pairs)?);
         Ok(Box::new(move |edit| {

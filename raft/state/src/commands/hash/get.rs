@@ -4,6 +4,7 @@ use steadfast_codec::types::Key;
 
 use super::Seen;
 use crate::commands::args::Args;
+use crate::commands::cost::Cost;
 use crate::commands::scan::Names;
 use crate::commands::{Failure, Keys, Operation, Read, Run, scan};
 use crate::entry::call::Output;
@@ -20,6 +21,7 @@ pub(crate) const HGET: Operation = Operation {
     summary: "Returns the value of a hash field.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.value_reply(),
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| {
@@ -35,6 +37,7 @@ pub(crate) const HMGET: Operation = Operation {
     summary: "Returns the values of multiple hash fields.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS,
     run: Run::Read(|args| {
         let (key, fields) = (args.key()?, args.values()?);
         Ok(Box::new(move |view| {
@@ -54,6 +57,7 @@ pub(crate) const HGETALL: Operation = Operation {
     summary: "Returns all fields and values of a hash.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -74,6 +78,7 @@ pub(crate) const HKEYS: Operation = Operation {
     summary: "Returns all field names of a hash.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| all(args, |pair| pair.name)),
 };
 
@@ -83,6 +88,7 @@ pub(crate) const HVALS: Operation = Operation {
     summary: "Returns all values of a hash.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| all(args, |pair| pair.value)),
 };
 
@@ -92,6 +98,7 @@ pub(crate) const HLEN: Operation = Operation {
     summary: "Returns the number of fields in a hash.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| Ok(Output::count(Seen::find(view, &key)?.map_or(0, Seen::count)))))
@@ -101,6 +108,7 @@ pub(crate) const HLEN: Operation = Operation {
 pub(crate) const HEXISTS: Operation = Operation {
     name: "HEXISTS",
     summary: "Returns whether a hash has a field.",
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| {
@@ -115,6 +123,7 @@ pub(crate) const HEXISTS: Operation = Operation {
 pub(crate) const HSTRLEN: Operation = Operation {
     name: "HSTRLEN",
     summary: "Returns the length of a hash field's value.",
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, field) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| {
@@ -132,6 +141,7 @@ pub(crate) const HRANDFIELD: Operation = Operation {
     summary: "Returns random fields of a hash. A negative count allows duplicates.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::UNBOUNDED,
     run: Run::Read(|args| {
         scan::random(args, "WITHVALUES", names, |pair| Output::Bytes(pair.value.to_bytes()))
     }),
@@ -143,6 +153,7 @@ pub(crate) const HSCAN: Operation = Operation {
     summary: "Iterates over a hash. The cursor starts and ends at 0.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         scan::scan(args, names, |pair| Some(Output::Bytes(pair.value.to_bytes())))
     }),

@@ -4,6 +4,7 @@ use steadfast_codec::types::Value;
 
 use super::Hash;
 use crate::commands::args::{Args, integer};
+use crate::commands::cost::Cost;
 use crate::commands::number::{long_float, sum};
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
@@ -16,6 +17,7 @@ pub(crate) const HSET: Operation = Operation {
     summary: "Sets hash fields and returns the number added.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| set(args, Output::count)),
 };
 
@@ -32,6 +34,7 @@ pub(crate) const HSETNX: Operation = Operation {
     summary: "Sets a hash field only if it does not exist.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, field, value) = (args.key()?, args.value()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -51,6 +54,7 @@ pub(crate) const HDEL: Operation = Operation {
     summary: "Deletes hash fields and returns the number deleted.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, fields) = (args.key()?, args.values()?);
         Ok(Box::new(move |edit| {
@@ -69,6 +73,7 @@ pub(crate) const HINCRBY: Operation = Operation {
     summary: "Increments a hash field by an integer.",
     category: Category::Hash,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.integer()?);
         Ok(Box::new(move |edit| {
@@ -91,6 +96,7 @@ pub(crate) const HINCRBY: Operation = Operation {
 pub(crate) const HINCRBYFLOAT: Operation = Operation {
     name: "HINCRBYFLOAT",
     summary: "Increments a hash field by a floating-point number.",
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, field, by) = (args.key()?, args.value()?, args.value()?);
         if long_float(by.as_bytes())?.is_infinite() {

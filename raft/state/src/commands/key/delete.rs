@@ -4,6 +4,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Release;
 
 use crate::commands::args::SYNTAX_ERROR;
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run, fit};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -16,6 +17,7 @@ pub const DELPREFIX: Operation = Operation {
     summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
     category: Category::Keyspace,
     keys: Keys::NONE,
+    cost: Cost::UNBOUNDED,
     run: Run::Write(|args| {
         let prefix = args.bytes()?.clone();
         let count = usize::try_from(args.integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
@@ -47,6 +49,7 @@ pub(crate) const DEL: Operation = Operation {
     summary: "Deletes keys and returns the number deleted.",
     category: Category::Keyspace,
     keys: Keys::ALL,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let keys = args.keys()?;
         Ok(Box::new(move |edit| {

@@ -1,5 +1,6 @@
 //! Existence and types of keys.
 
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -10,6 +11,7 @@ pub(crate) const EXISTS: Operation = Operation {
     summary: "Returns how many of the keys exist. A repeated key counts each time.",
     category: Category::Keyspace,
     keys: Keys::ALL,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let keys = args.keys()?;
         Ok(Box::new(move |view| {
@@ -26,13 +28,14 @@ pub const DBSIZE: Operation = Operation {
     summary: "Returns the number of keys.",
     category: Category::Keyspace,
     keys: Keys::NONE,
+    cost: Cost::KEYS,
     run: Run::Read(|_args| {
         Ok(Box::new(|view| Ok(Output::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
     }),
 };
 
 /// An alias.
-pub const TOUCH: Operation = Operation { name: "TOUCH", ..EXISTS };
+pub const TOUCH: Operation = Operation { name: "TOUCH", cost: Cost::KEYS, ..EXISTS };
 
 /// Returns a random key. The caller supplies the random number, because replicas must agree.
 pub const RANDOMKEY: Operation = Operation {
@@ -41,6 +44,7 @@ pub const RANDOMKEY: Operation = Operation {
     summary: "Returns a random key.",
     category: Category::Keyspace,
     keys: Keys::NONE,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let number = args.integer()?.cast_unsigned();
         Ok(Box::new(move |view| {
@@ -56,6 +60,7 @@ pub(crate) const TYPE: Operation = Operation {
     summary: "Returns a key's type: string, hash, list, set, zset, stream, MBbloom-- (Bloom filter) or none.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS,
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {

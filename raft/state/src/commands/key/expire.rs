@@ -3,6 +3,7 @@
 use steadfast_codec::types::{Key, LogTime};
 
 use crate::commands::args::{Args, MILLISECOND, Moment, SECOND, echoed};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, FailureKind, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::Edit;
@@ -14,6 +15,7 @@ pub(crate) const EXPIRE: Operation = Operation {
     summary: "Sets a key's TTL in seconds.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::STRINGS.short_reply(),
     run: Run::Write(|args| expire(args, SECOND, Moment::In)),
 };
 
@@ -23,6 +25,7 @@ pub(crate) const PEXPIRE: Operation = Operation {
     summary: "Sets a key's TTL in milliseconds.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::STRINGS.short_reply(),
     run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
 };
 
@@ -32,6 +35,7 @@ pub(crate) const EXPIREAT: Operation = Operation {
     summary: "Sets a key's expiry as a Unix time.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::STRINGS.short_reply(),
     run: Run::Write(|args| expire(args, SECOND, Moment::At)),
 };
 

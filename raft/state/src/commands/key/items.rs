@@ -1,5 +1,6 @@
 //! `ITEMS`: paging through any collection, for exports.
 
+use crate::commands::cost::Cost;
 use crate::commands::zset::score_of;
 use crate::commands::{Keys, Operation, Run, number};
 use crate::entry::call::Output;
@@ -14,6 +15,7 @@ pub(crate) const ITEMS: Operation = Operation {
     summary: "Iterates over a collection. Returns its type, revision, next cursor, a page of elements, and any hash field expiries. The cursor starts and ends at 0.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, place, count) = (args.key()?, args.integer()?, args.integer()?);
         let (place, count) = (place.max(0).cast_unsigned(), usize::try_from(count).unwrap_or(1));

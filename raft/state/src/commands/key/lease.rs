@@ -9,6 +9,7 @@
 use steadfast_codec::limits;
 use steadfast_codec::types::TtlMs;
 
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -19,6 +20,7 @@ pub(crate) const MISSLEASE: Operation = Operation {
     summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let key = args.key()?;
         let ms = u64::try_from(args.integer()?).unwrap_or(0);

@@ -1,6 +1,7 @@
 //! A key's encoding and memory usage.
 
 use crate::commands::args::{SYNTAX_ERROR, integer};
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::collection::Collection;
@@ -23,6 +24,7 @@ pub(crate) const OBJECT: Operation = Operation {
     summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
     category: Category::Keyspace,
     keys: Keys::SECOND,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let what =
             args.subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
@@ -49,6 +51,7 @@ pub(crate) const MEMORY: Operation = Operation {
     summary: "Returns the memory usage of a key in bytes.",
     category: Category::Keyspace,
     keys: Keys::SECOND,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         args.subcommand(&[("USAGE", "key [SAMPLES count]")])?;
         let key = args.key()?;

@@ -1,6 +1,7 @@
 //! `PERSIST`: removing a TTL.
 
 use super::expire::set_deadline;
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -11,6 +12,7 @@ pub(crate) const PERSIST: Operation = Operation {
     summary: "Removes a key's TTL.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::STRINGS.short_reply(),
     run: Run::Write(|args| {
         let key = args.key()?;
         Ok(Box::new(move |edit| {

@@ -3,6 +3,7 @@
 use steadfast_codec::types::Key;
 
 use crate::commands::args::{SYNTAX_ERROR, database};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::Edit;
@@ -14,6 +15,7 @@ pub(crate) const RENAME: Operation = Operation {
     summary: "Renames a key, overwriting the destination.",
     category: Category::Keyspace,
     keys: Keys::TWO,
+    cost: Cost::KEYS.short_reply(),
     run: Run::Write(|args| {
         let (from, to) = (args.key()?, args.key()?);
         Ok(Box::new(move |edit| rename(edit, &from, &to, true).map(|_moved| Output::Done)))
@@ -23,6 +25,7 @@ pub(crate) const RENAME: Operation = Operation {
 pub(crate) const RENAMENX: Operation = Operation {
     name: "RENAMENX",
     summary: "Renames a key only if the destination does not exist.",
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (from, to) = (args.key()?, args.key()?);
         Ok(Box::new(move |edit| Ok(Output::Integer(rename(edit, &from, &to, false)?.into()))))
@@ -36,6 +39,7 @@ pub(crate) const COPY: Operation = Operation {
     summary: "Copies a key. Overwrites the destination only with REPLACE.",
     category: Category::Keyspace,
     keys: Keys::TWO,
+    cost: Cost::KEYS,
     run: Run::Copy(|args| {
         let (from, to) = (args.key()?, args.key()?);
         let mut replace = false;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, Slot};
 
 use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::hash::Seen;
 use crate::commands::list::List;
 use crate::commands::number::float;
@@ -28,6 +29,7 @@ pub(crate) const SORT: Operation = Operation {
     summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
     category: Category::Keyspace,
     keys: Keys::SORTED,
+    cost: Cost::KEYS,
     run: Run::Copy(|args| {
         let mut sort = Sort::parse(args, true)?;
         let destination = sort.destination.take();
@@ -51,6 +53,7 @@ pub(crate) const SORT_RO: Operation = Operation {
     name: "SORT_RO",
     words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
     summary: "Read-only variant of SORT.",
+    cost: Cost::UNBOUNDED.searching(),
     run: Run::Read(|args| {
         let sort = Sort::parse(args, false)?;
         Ok(Box::new(move |view| sort.answer(view)))

@@ -3,6 +3,7 @@
 use steadfast_codec::types::LogTime;
 
 use crate::commands::args::Args;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Read, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -18,6 +19,7 @@ pub(crate) const TTL: Operation = Operation {
     summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| ttl(args, |deadline, now| rounded(deadline - now))),
 };
 
@@ -34,6 +36,7 @@ pub(crate) const EXPIRETIME: Operation = Operation {
     summary: "Returns a key's expiry as a Unix time in seconds: -1 if none, -2 if missing.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| ttl(args, |deadline, _now| rounded(deadline))),
 };
 

@@ -2,6 +2,7 @@
 
 use super::List;
 use crate::commands::args::{SYNTAX_ERROR, positions};
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -12,6 +13,7 @@ pub(crate) const LSET: Operation = Operation {
     summary: "Sets a list element by index; -1 is the last.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, at, item) = (args.key()?, args.integer()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -33,6 +35,7 @@ pub(crate) const LINSERT: Operation = Operation {
     summary: "Inserts an element before or after a pivot. Returns the list's length, or -1 if the pivot is missing.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let key = args.key()?;
         let behind = match args.option().as_deref() {
@@ -68,6 +71,7 @@ pub(crate) const LREM: Operation = Operation {
     summary: "Removes up to count matching elements from a list: from the tail if negative, all if 0. Returns the number removed.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, count, item) = (args.key()?, args.integer()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -100,6 +104,7 @@ pub(crate) const LTRIM: Operation = Operation {
     summary: "Trims a list to an inclusive index range; -1 is the last.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, first, last) = (args.key()?, args.integer()?, args.integer()?);
         Ok(Box::new(move |edit| {

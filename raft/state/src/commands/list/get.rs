@@ -2,6 +2,7 @@
 
 use super::List;
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -12,6 +13,7 @@ pub(crate) const LLEN: Operation = Operation {
     summary: "Returns the length of a list.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -26,6 +28,7 @@ pub(crate) const LINDEX: Operation = Operation {
     summary: "Returns a list element by index; -1 is the last.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, at) = (args.key()?, args.integer()?);
         Ok(Box::new(move |view| {
@@ -42,6 +45,7 @@ pub(crate) const LRANGE: Operation = Operation {
     summary: "Returns the list elements in an inclusive index range; -1 is the last.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, first, last) = (args.key()?, args.integer()?, args.integer()?);
         Ok(Box::new(move |view| {
@@ -61,6 +65,7 @@ pub(crate) const LPOS: Operation = Operation {
     summary: "Returns the indexes of matching list elements.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| {
         let (key, wanted) = (args.key()?, args.value()?);
         let (mut rank, mut count, mut looked_max) = (1, None, 0);

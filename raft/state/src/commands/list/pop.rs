@@ -4,6 +4,7 @@ use steadfast_codec::types::Key;
 
 use super::{End, List};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer, wait_timeout};
+use crate::commands::cost::Cost;
 use crate::commands::key::expire::set_deadline;
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
@@ -17,6 +18,7 @@ pub(crate) const LPOP: Operation = Operation {
     summary: "Removes and returns the first elements of a list.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::POP.value_reply(),
     run: Run::Write(|args| pop(args, End::Left)),
 };
 
@@ -33,6 +35,7 @@ pub(crate) const LMPOP: Operation = Operation {
     summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
     category: Category::List,
     keys: Keys::COUNTED,
+    cost: Cost::KEYS,
     run: Run::Write(pop_several),
 };
 
@@ -42,6 +45,7 @@ pub(crate) const BLPOP: Operation = Operation {
     summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
     category: Category::List,
     keys: Keys::ALL_BUT_LAST,
+    cost: Cost::ARGUMENTS,
     run: Run::Write(|args| pop_one(args, End::Left)),
 };
 
@@ -58,6 +62,7 @@ pub(crate) const BLMPOP: Operation = Operation {
     summary: "Blocking variant of LMPOP.",
     category: Category::List,
     keys: Keys::COUNTED_BY_SECOND,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let timeout = args.bytes()?;
         let pop = pop_several(args)?;
@@ -72,6 +77,7 @@ pub(crate) const LMOVE: Operation = Operation {
     summary: "Pops an element from one list, pushes it to another, and returns it.",
     category: Category::List,
     keys: Keys::TWO,
+    cost: Cost::ARGUMENTS.value_reply(),
     run: Run::Write(move_between),
 };
 
@@ -79,6 +85,7 @@ pub(crate) const BLMOVE: Operation = Operation {
     name: "BLMOVE",
     words: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
     summary: "Blocking variant of LMOVE.",
+    cost: Cost::ARGUMENTS,
     run: Run::Write(|args| {
         let moves = move_between(args)?;
         wait_timeout(args.bytes()?)?;
@@ -93,6 +100,7 @@ pub(crate) const RPOPLPUSH: Operation = Operation {
     summary: "Moves the tail of one list to the head of another, and returns it.",
     category: Category::List,
     keys: Keys::TWO,
+    cost: Cost::ARGUMENTS.value_reply(),
     run: Run::Write(move_to_front),
 };
 
@@ -100,6 +108,7 @@ pub(crate) const BRPOPLPUSH: Operation = Operation {
     name: "BRPOPLPUSH",
     words: "source destination timeout",
     summary: "Blocking variant of RPOPLPUSH.",
+    cost: Cost::ARGUMENTS,
     run: Run::Write(|args| {
         let moves = move_to_front(args)?;
         wait_timeout(args.bytes()?)?;

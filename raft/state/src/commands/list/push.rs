@@ -2,6 +2,7 @@
 
 use super::{End, List};
 use crate::commands::args::Args;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -12,6 +13,7 @@ pub(crate) const LPUSH: Operation = Operation {
     summary: "Prepends elements to a list and returns its length.",
     category: Category::List,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| push(args, End::Left, true)),
 };
 
@@ -25,6 +27,7 @@ pub(crate) const RPUSH: Operation = Operation {
 pub(crate) const LPUSHX: Operation = Operation {
     name: "LPUSHX",
     summary: "Like LPUSH, but only if the list exists.",
+    cost: Cost::KEYS,
     run: Run::Write(|args| push(args, End::Left, false)),
     ..LPUSH
 };
@@ -32,6 +35,7 @@ pub(crate) const LPUSHX: Operation = Operation {
 pub(crate) const RPUSHX: Operation = Operation {
     name: "RPUSHX",
     summary: "Like RPUSH, but only if the list exists.",
+    cost: Cost::KEYS,
     run: Run::Write(|args| push(args, End::Right, false)),
     ..RPUSH
 };

@@ -1,6 +1,7 @@
 //! Changing sets.
 
 use super::Set;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::map::Pair;
@@ -12,6 +13,7 @@ pub(crate) const SADD: Operation = Operation {
     summary: "Adds members to a set and returns the number added.",
     category: Category::Set,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);
         Ok(Box::new(move |edit| {
@@ -44,6 +46,7 @@ pub(crate) const SMOVE: Operation = Operation {
     summary: "Moves a member from one set to another.",
     category: Category::Set,
     keys: Keys::TWO,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (from, to, member) = (args.key()?, args.key()?, args.value()?);
         let member = member.into_bytes();
@@ -66,6 +69,7 @@ pub(crate) const SPOP: Operation = Operation {
     summary: "Removes and returns random members of a set.",
     category: Category::Set,
     keys: Keys::FIRST,
+    cost: Cost::POP.value_reply(),
     run: Run::Write(|args| {
         let key = args.key()?;
         args.expect_at_most(1)?;

@@ -5,6 +5,7 @@ use steadfast_codec::types::Key;
 use super::Set;
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
 use crate::commands::context::{ReplyBudget, VisitBudget};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::collection::Content;
@@ -18,6 +19,7 @@ pub(crate) const SUNION: Operation = Operation {
     summary: "Returns the union of sets.",
     category: Category::Set,
     keys: Keys::ALL,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| read(args, union)),
 };
 
@@ -41,6 +43,7 @@ pub(crate) const SUNIONSTORE: Operation = Operation {
     summary: "Stores the union of sets and returns its size.",
     category: Category::Set,
     keys: Keys::ALL,
+    cost: Cost::KEYS,
     run: Run::Copy(|args| store(args, union)),
 };
 
@@ -64,6 +67,7 @@ pub(crate) const SINTERCARD: Operation = Operation {
     summary: "Returns the size of the intersection of sets, up to a limit.",
     category: Category::Set,
     keys: Keys::COUNTED,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| {
         let too_few = Failure::invalid("Number of keys can't be greater than number of args");
         let none = "numkeys should be greater than 0";

@@ -1,6 +1,7 @@
 //! Reading sets.
 
 use super::Set;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run, scan};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -11,6 +12,7 @@ pub(crate) const SISMEMBER: Operation = Operation {
     summary: "Returns whether a set has a member.",
     category: Category::Set,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let (key, member) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| {
@@ -25,6 +27,7 @@ pub(crate) const SMISMEMBER: Operation = Operation {
     name: "SMISMEMBER",
     words: "key member [member ...]",
     summary: "Like SISMEMBER, for multiple members.",
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, members) = (args.key()?, args.values()?);
         Ok(Box::new(move |view| {
@@ -45,6 +48,7 @@ pub(crate) const SCARD: Operation = Operation {
     summary: "Returns the number of members in a set.",
     category: Category::Set,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -59,6 +63,7 @@ pub(crate) const SMEMBERS: Operation = Operation {
     summary: "Returns all members of a set.",
     category: Category::Set,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -77,6 +82,7 @@ pub(crate) const SRANDMEMBER: Operation = Operation {
     summary: "Returns random members of a set. A negative count allows duplicates.",
     category: Category::Set,
     keys: Keys::FIRST,
+    cost: Cost::UNBOUNDED,
     run: Run::Read(|args| scan::random(args, "", Set::names, |_pair| Output::Nil)),
 };
 
@@ -86,5 +92,6 @@ pub(crate) const SSCAN: Operation = Operation {
     summary: "Iterates over a set. The cursor starts and ends at 0.",
     category: Category::Set,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| scan::scan(args, Set::names, |_pair| None)),
 };

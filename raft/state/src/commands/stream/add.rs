@@ -7,6 +7,7 @@ use steadfast_codec::limits;
 use super::id::{Id, whole};
 use super::{Head, Stream, fits};
 use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -17,6 +18,7 @@ pub(crate) const XADD: Operation = Operation {
     summary: "Appends an entry to a stream and returns its ID; * generates one.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(add),
 };
 
@@ -26,6 +28,7 @@ pub(crate) const XTRIM: Operation = Operation {
     summary: "Trims a stream to a maximum length or minimum ID, approximately with ~. Returns the number of entries removed.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let key = args.key()?;
         if args.left() < 2 {
@@ -53,6 +56,7 @@ pub(crate) const XDEL: Operation = Operation {
     summary: "Deletes stream entries and returns the number deleted.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.short_reply(),
     run: Run::Write(|args| {
         let (key, ids) = (args.key()?, ids(args)?);
         Ok(Box::new(move |edit| {
@@ -70,6 +74,7 @@ pub(crate) const XSETID: Operation = Operation {
     summary: "Sets a stream's last ID. New entries get greater IDs.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, last) = (args.key()?, Id::parse(args.bytes()?, 0)?);
         let (mut added, mut deleted) = (None, None);

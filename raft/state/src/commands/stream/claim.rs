@@ -10,6 +10,7 @@ use super::group::{Group, Pending, name, no_group};
 use super::id::Id;
 use super::{Entry, INSTEAD, Stream};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -20,6 +21,7 @@ pub(crate) const XACK: Operation = Operation {
     summary: "Acknowledges a group's pending entries and returns their number.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, group, ids) = (args.key()?, name(args)?, ids(args)?);
         Ok(Box::new(move |edit| {
@@ -38,6 +40,7 @@ pub(crate) const XPENDING: Operation = Operation {
     summary: "Returns a summary of a group's pending entries, or a range of them with ID, consumer, idle milliseconds and delivery count.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);
         if args.left() == 0 {
@@ -56,6 +59,7 @@ pub(crate) const XCLAIM: Operation = Operation {
     summary: "Transfers idle pending entries to a consumer and returns them.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(claim),
 };
 

@@ -10,6 +10,7 @@ use super::manage::no_such_group;
 use super::{Entry, INSTEAD, Stream};
 use crate::commands::args::Args;
 use crate::commands::context::ReplyBudget;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::sequence::Item;
@@ -21,6 +22,7 @@ pub(crate) const XINFO: Operation = Operation {
     summary: "Describes a stream, its groups, or a group's consumers.",
     category: Category::Stream,
     keys: Keys::SECOND,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| {
         let what = args.subcommand(&[
             ("STREAM", "key [option ...]"),

@@ -7,6 +7,7 @@ use super::Stream;
 use super::group::{Group, name};
 use super::id::Id;
 use crate::commands::args::Args;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, FailureKind, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::collection::Content;
@@ -18,6 +19,7 @@ pub(crate) const XGROUP: Operation = Operation {
     summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",
     category: Category::Stream,
     keys: Keys::SECOND,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let what = args.subcommand(&[
             ("CREATE", "key group id [option ...]"),

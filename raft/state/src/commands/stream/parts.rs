@@ -8,6 +8,7 @@ use std::ops::Range;
 use super::group::{Group, Pending};
 use super::id::{ID_BYTES, Id};
 use super::{ENTRY, HEAD, Head, PENDING, Stream, TAKEN, is_record};
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::sequence::Item;
@@ -19,6 +20,7 @@ pub(crate) const XLOAD: Operation = Operation {
     summary: "Restores a stream from the output of ITEMS.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, items) = (args.key()?, args.values()?);
         if !items.iter().all(|item| is_record(item.as_bytes())) {

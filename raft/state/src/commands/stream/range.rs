@@ -3,6 +3,7 @@
 use super::id::Id;
 use super::{INSTEAD, Stream};
 use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Read, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -13,6 +14,7 @@ pub(crate) const XLEN: Operation = Operation {
     summary: "Returns the number of entries in a stream.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -27,6 +29,7 @@ pub(crate) const XRANGE: Operation = Operation {
     summary: "Returns the stream entries in an ID range. - and + are the lowest and highest IDs, and ( excludes an ID.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| range(args, false)),
 };
 

@@ -13,6 +13,7 @@ use super::id::Id;
 use super::{Entry, INSTEAD, Stream};
 use crate::commands::args::{Args, SYNTAX_ERROR};
 use crate::commands::context::ReplyBudget;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::Edit;
@@ -25,6 +26,7 @@ pub(crate) const XREAD: Operation = Operation {
     summary: "Returns up to count entries per stream after the given IDs; $ means only new ones. BLOCK waits up to that many milliseconds.",
     category: Category::Stream,
     keys: Keys::AFTER_STREAMS,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let Asked { count, streams, .. } = Asked::parse(args, false)?;
         Ok(Box::new(move |view| {
@@ -49,6 +51,7 @@ pub(crate) const XREADGROUP: Operation = Operation {
     summary: "Delivers a group's new entries to a consumer with >, or returns the consumer's pending entries after an ID.",
     category: Category::Stream,
     keys: Keys::AFTER_STREAMS,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let asked = Asked::parse(args, true)?;
         let none = "Missing GROUP option for XREADGROUP";
@@ -76,6 +79,7 @@ pub(crate) const XUNREAD: Operation = Operation {
     summary: "Returns the number of entries not yet delivered to a group.",
     category: Category::Stream,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, group) = (args.key()?, name(args)?);
         Ok(Box::new(move |view| {

@@ -1,6 +1,7 @@
 //! Changing a part of a value.
 
 use super::{extended, replace};
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run, limit};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -11,6 +12,7 @@ pub(crate) const APPEND: Operation = Operation {
     summary: "Appends to a string and returns its length.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.short_reply(),
     run: Run::Write(|args| {
         let (key, more) = (args.key()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -29,6 +31,7 @@ pub(crate) const SETRANGE: Operation = Operation {
     summary: "Overwrites a string from an offset and returns its length.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::LONGEST_STRING.short_reply(),
     run: Run::Write(|args| {
         let (key, offset, part) = (args.key()?, args.integer()?, args.value()?);
         let start = usize::try_from(offset).map_err(|_negative| "offset is out of range")?;

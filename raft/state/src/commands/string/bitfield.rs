@@ -3,6 +3,7 @@
 use super::bits::check_offset;
 use super::{extended, replace};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::stored::Plain;
@@ -14,6 +15,7 @@ pub(crate) const BITFIELD: Operation = Operation {
     summary: "Gets, sets and increments integers of up to 64 bits at any offset in a string.",
     category: Category::Bitmap,
     keys: Keys::FIRST,
+    cost: Cost::LONGEST_STRING,
     run: Run::Write(|args| {
         let key = args.key()?;
         let steps = steps(args)?;
@@ -35,6 +37,7 @@ pub(crate) const BITFIELD_RO: Operation = Operation {
     name: "BITFIELD_RO",
     words: "key [GET encoding offset [GET encoding offset ...]]",
     summary: "Read-only variant of BITFIELD.",
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let key = args.key()?;
         let steps = steps(args)?;

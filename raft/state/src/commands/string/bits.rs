@@ -7,6 +7,7 @@ use steadfast_codec::types::Key;
 
 use super::{extended, range, replace};
 use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::View;
@@ -19,6 +20,7 @@ pub(crate) const GETBIT: Operation = Operation {
     summary: "Returns the bit at an offset.",
     category: Category::Bitmap,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, at) = (args.key()?, offset(args)?);
         Ok(Box::new(move |view| {
@@ -34,6 +36,7 @@ pub(crate) const SETBIT: Operation = Operation {
     summary: "Sets the bit at an offset and returns its old value.",
     category: Category::Bitmap,
     keys: Keys::FIRST,
+    cost: Cost::LONGEST_STRING.short_reply(),
     run: Run::Write(|args| {
         let (key, at) = (args.key()?, offset(args)?);
         let bit = bit(args)?;
@@ -58,6 +61,7 @@ pub(crate) const BITCOUNT: Operation = Operation {
     summary: "Counts the set bits in a string.",
     category: Category::Bitmap,
     keys: Keys::FIRST,
+    cost: Cost::BIT_SCAN.searching(),
     run: Run::Read(|args| {
         let key = args.key()?;
         if args.left() == 1 {
@@ -88,6 +92,7 @@ pub(crate) const BITPOS: Operation = Operation {
     summary: "Finds the first set or clear bit in a string.",
     category: Category::Bitmap,
     keys: Keys::FIRST,
+    cost: Cost::BIT_SCAN.searching(),
     run: Run::Read(|args| {
         let key = args.key()?;
         let wanted = match args.integer()? {
@@ -120,6 +125,7 @@ pub(crate) const BITOP: Operation = Operation {
     summary: "Stores the result of a bitwise operation and returns its length.",
     category: Category::Bitmap,
     keys: Keys::ALL_FROM_SECOND,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let combine: fn(u8, u8) -> u8 = match args.option().as_deref() {
             Some("AND") => |a, b| a & b,

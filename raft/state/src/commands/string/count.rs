@@ -5,6 +5,7 @@ use steadfast_codec::types::Key;
 use super::increment::increment;
 use super::replace;
 use crate::commands::args::NOT_AN_INTEGER;
+use crate::commands::cost::Cost;
 use crate::commands::number::{long_float, sum};
 use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
@@ -18,6 +19,7 @@ pub(crate) const INCR: Operation = Operation {
     summary: "Increments an integer by one.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| Ok(add(args.key()?, 1))),
 };
 
@@ -27,6 +29,7 @@ pub(crate) const DECR: Operation = Operation {
     summary: "Decrements an integer by one.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| Ok(add(args.key()?, -1))),
 };
 
@@ -36,6 +39,7 @@ pub(crate) const INCRBY: Operation = Operation {
     summary: "Increments an integer.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| Ok(add(args.key()?, args.integer()?))),
 };
 
@@ -45,6 +49,7 @@ pub(crate) const DECRBY: Operation = Operation {
     summary: "Decrements an integer.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.integer()?);
         Ok(add(key, by.checked_neg().ok_or("decrement would overflow")?))
@@ -57,6 +62,7 @@ pub(crate) const INCRBYFLOAT: Operation = Operation {
     summary: "Increments a floating-point number.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, args.bytes()?.clone());
         long_float(&by)?;

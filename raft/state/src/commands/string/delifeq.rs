@@ -1,5 +1,6 @@
 //! `DELIFEQ`, as in Valkey 9: releases a lock only if the caller still holds it.
 
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -11,6 +12,7 @@ pub const DELIFEQ: Operation = Operation {
     summary: "Deletes a key if it has this value. Returns 1 if it was deleted, otherwise 0.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.bytes()?.clone());
         Ok(Box::new(move |edit| {

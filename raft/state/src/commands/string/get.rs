@@ -5,6 +5,7 @@ use steadfast_codec::limits;
 
 use super::range;
 use crate::commands::args::Args;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Read, Run};
 use crate::entry::call::Output;
 use crate::keyspace::stored::Stored;
@@ -16,6 +17,7 @@ pub(crate) const GET: Operation = Operation {
     summary: "Returns a value.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.value_reply(),
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -31,6 +33,7 @@ pub(crate) const STRLEN: Operation = Operation {
     summary: "Returns the length of a string.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.short_reply(),
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -46,6 +49,7 @@ pub(crate) const GETRANGE: Operation = Operation {
     summary: "Returns a substring by inclusive byte offsets.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(part),
 };
 
@@ -67,6 +71,7 @@ pub(crate) const MGET: Operation = Operation {
     summary: "Returns the values of multiple keys; nil if missing or not a string.",
     category: Category::String,
     keys: Keys::ALL,
+    cost: Cost::ARGUMENTS,
     run: Run::Read(|args| {
         let keys = args.keys()?;
         Ok(Box::new(move |view| {

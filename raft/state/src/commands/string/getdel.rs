@@ -1,5 +1,6 @@
 //! `GETDEL`: read and delete.
 
+use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
@@ -10,6 +11,7 @@ pub(crate) const GETDEL: Operation = Operation {
     summary: "Returns a value and deletes its key.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.value_reply(),
     run: Run::Write(|args| {
         let key = args.key()?;
         Ok(Box::new(move |edit| {

@@ -1,6 +1,7 @@
 //! `GETEX`: reads a value and renews its TTL, as a sliding session needs.
 
 use crate::commands::args::SYNTAX_ERROR;
+use crate::commands::cost::Cost;
 use crate::commands::key::expire::set_deadline;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
@@ -12,6 +13,7 @@ pub(crate) const GETEX: Operation = Operation {
     summary: "Returns a value and sets its key's expiry.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.value_reply(),
     run: Run::Write(|args| {
         let key = args.key()?;
         let moment = match args.option().as_deref() {

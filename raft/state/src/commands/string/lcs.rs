@@ -1,6 +1,7 @@
 //! `LCS`: the longest common subsequence of two values.
 
 use crate::commands::args::SYNTAX_ERROR;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::stored::Plain;
@@ -15,6 +16,7 @@ pub(crate) const LCS: Operation = Operation {
     summary: "Returns the longest common subsequence of two strings.",
     category: Category::String,
     keys: Keys::TWO,
+    cost: Cost::LCS.searching(),
     run: Run::Read(|args| {
         let (a, b) = (args.key()?, args.key()?);
         let (mut len_alone, mut places, mut shortest, mut with_len) = (false, false, 0, false);

@@ -3,6 +3,7 @@
 use steadfast_codec::types::{Key, Value};
 
 use crate::commands::args::{Args, MILLISECOND, Moment, SECOND, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::Edit;
@@ -15,6 +16,7 @@ pub(crate) const SET: Operation = Operation {
     summary: "Stores a value.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.value_reply_with_get(),
     run: Run::Write(set),
 };
 
@@ -24,6 +26,7 @@ pub(crate) const SETNX: Operation = Operation {
     summary: "Stores a value only if the key does not exist.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -42,6 +45,7 @@ pub(crate) const SETEX: Operation = Operation {
     summary: "Stores a value with a TTL in seconds.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| set_for(args, SECOND)),
 };
 
@@ -51,12 +55,14 @@ pub(crate) const PSETEX: Operation = Operation {
     summary: "Stores a value with a TTL in milliseconds.",
     category: Category::String,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| set_for(args, MILLISECOND)),
 };
 
 pub(crate) const GETSET: Operation = Operation {
     name: "GETSET",
     summary: "Stores a value and returns the old one.",
+    cost: Cost::ARGUMENTS.value_reply(),
     run: Run::Write(|args| {
         let (key, value) = (args.key()?, args.value()?);
         Ok(Box::new(move |edit| {
@@ -74,6 +80,7 @@ pub(crate) const MSET: Operation = Operation {
     summary: "Atomically sets multiple keys.",
     category: Category::String,
     keys: Keys::PAIRS,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let pairs = pairs(args)?;
         Ok(Box::new(move |edit| {

@@ -4,6 +4,7 @@ use steadfast_codec::types::{Key, Value};
 
 use super::{SortedSet, number};
 use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::number::float;
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
@@ -15,6 +16,7 @@ pub(crate) const ZADD: Operation = Operation {
     summary: "Adds members to a sorted set or updates their scores. Returns the number added, or with CH changed.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(add),
 };
 
@@ -24,6 +26,7 @@ pub(crate) const ZINCRBY: Operation = Operation {
     summary: "Increments the score of a sorted set member.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, by) = (args.key()?, float(args.bytes()?)?);
         let member = args.value()?;
@@ -43,6 +46,7 @@ pub(crate) const ZREM: Operation = Operation {
     summary: "Removes members from a sorted set and returns the number removed.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Write(|args| {
         let (key, members) = (args.key()?, args.values()?);
         Ok(Box::new(move |edit| {

@@ -7,6 +7,7 @@ use steadfast_codec::types::Key;
 use super::{SortedSet, list, score_of};
 use crate::commands::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR};
 use crate::commands::context::VisitBudget;
+use crate::commands::cost::Cost;
 use crate::commands::number::float;
 use crate::commands::set::Set;
 use crate::commands::set::combine::limit;
@@ -23,6 +24,7 @@ pub(crate) const ZUNION: Operation = Operation {
     summary: "Returns the union of sorted sets, summing scores by default.",
     category: Category::SortedSet,
     keys: Keys::COUNTED,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| read(args, How::Any)),
 };
 
@@ -39,6 +41,7 @@ pub(crate) const ZDIFF: Operation = Operation {
     summary: "Returns the difference between the first sorted set and the others.",
     category: Category::SortedSet,
     keys: Keys::COUNTED,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| read(args, How::First)),
 };
 
@@ -48,6 +51,7 @@ pub(crate) const ZUNIONSTORE: Operation = Operation {
     summary: "Stores the result of ZUNION and returns its size.",
     category: Category::SortedSet,
     keys: Keys::FIRST_AND_COUNTED,
+    cost: Cost::KEYS,
     run: Run::Copy(|args| store(args, How::Any)),
 };
 
@@ -64,6 +68,7 @@ pub(crate) const ZDIFFSTORE: Operation = Operation {
     summary: "Stores the result of ZDIFF and returns its size.",
     category: Category::SortedSet,
     keys: Keys::FIRST_AND_COUNTED,
+    cost: Cost::KEYS,
     run: Run::Copy(|args| store(args, How::First)),
 };
 
@@ -73,6 +78,7 @@ pub(crate) const ZINTERCARD: Operation = Operation {
     summary: "Returns the size of the intersection of sorted sets, up to a limit.",
     category: Category::SortedSet,
     keys: Keys::COUNTED,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| {
         let (keys, limit) = (keys(args)?, limit(args)?);
         let asked = Asked::of(keys, How::All);

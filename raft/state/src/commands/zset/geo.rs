@@ -21,6 +21,7 @@ use steadfast_codec::types::{Key, Value};
 use super::add::{Only, ZADD, write};
 use super::{Scored, SortedSet};
 use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::key::delete::DEL;
 use crate::commands::number::{self, float};
 use crate::commands::{Failure, Keys, Operation, Read, Run};
@@ -34,6 +35,7 @@ pub(crate) const GEOADD: Operation = Operation {
     summary: "Adds or moves members of a geospatial index. Returns the number added, or with CH changed.",
     category: Category::Geo,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let key = args.key()?;
         if args.left() < 3 {
@@ -68,6 +70,7 @@ pub(crate) const GEOPOS: Operation = Operation {
     summary: "Returns the longitude and latitude of members.",
     category: Category::Geo,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| each(args, |score| Place::of(score).output())),
 };
 
@@ -84,6 +87,7 @@ pub(crate) const GEODIST: Operation = Operation {
     summary: "Returns the distance between two members, in metres by default.",
     category: Category::Geo,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, one, other) = (args.key()?, args.value()?, args.value()?);
         let unit = if args.left() == 0 { 1.0 } else { unit(args)? };
@@ -105,6 +109,7 @@ pub(crate) const GEOSEARCH: Operation = Operation {
     summary: "Returns the members within a circle or box around a point or member.",
     category: Category::Geo,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.searching(),
     run: Run::Read(|args| {
         if args.left() < 6 {
             return Err(args.wrong_number());
@@ -121,6 +126,7 @@ pub(crate) const GEOSEARCHSTORE: Operation = Operation {
     category: Category::Geo,
     keys: Keys::TWO,
     // The last bit of a sine differs between machines.
+    cost: Cost::KEYS,
     run: Run::Ahead(|args| {
         if args.left() < 7 {
             return Err(args.wrong_number());
@@ -186,6 +192,7 @@ const fn radius(
         summary,
         category: Category::Geo,
         keys: Keys::FIRST,
+        cost: Cost::KEYS.searching(),
         run: Run::Read(parse),
     }
 }

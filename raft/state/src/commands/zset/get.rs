@@ -2,6 +2,7 @@
 
 use super::{SortedSet, number, score_of};
 use crate::commands::args::Args;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Read, Run, scan};
 use crate::entry::call::Output;
 use crate::keyspace::map::Pair;
@@ -13,6 +14,7 @@ pub(crate) const ZSCORE: Operation = Operation {
     summary: "Returns the score of a sorted set member.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let (key, member) = (args.key()?, args.value()?);
         Ok(Box::new(move |view| {
@@ -29,6 +31,7 @@ pub(crate) const ZMSCORE: Operation = Operation {
     summary: "Returns the scores of multiple sorted set members.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let (key, members) = (args.key()?, args.values()?);
         Ok(Box::new(move |view| {
@@ -46,6 +49,7 @@ pub(crate) const ZCARD: Operation = Operation {
     summary: "Returns the number of members in a sorted set.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::ARGUMENTS.short_reply(),
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -57,6 +61,7 @@ pub(crate) const ZCARD: Operation = Operation {
 pub(crate) const ZRANK: Operation = Operation {
     name: "ZRANK",
     summary: "Returns a member's rank by ascending score.",
+    cost: Cost::KEYS,
     run: Run::Read(|args| rank(args, |_set, rank| rank)),
     ..ZSCORE
 };
@@ -64,6 +69,7 @@ pub(crate) const ZRANK: Operation = Operation {
 pub(crate) const ZREVRANK: Operation = Operation {
     name: "ZREVRANK",
     summary: "Returns a member's rank by descending score.",
+    cost: Cost::KEYS,
     run: Run::Read(|args| rank(args, |set, rank| set.len() - 1 - rank)),
     ..ZSCORE
 };
@@ -74,6 +80,7 @@ pub(crate) const ZRANDMEMBER: Operation = Operation {
     summary: "Returns random members of a sorted set. A negative count allows duplicates.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::UNBOUNDED,
     run: Run::Read(|args| scan::random(args, "WITHSCORES", SortedSet::names, score)),
 };
 
@@ -83,6 +90,7 @@ pub(crate) const ZSCAN: Operation = Operation {
     summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| scan::scan(args, SortedSet::names, |pair| Some(score(pair)))),
 };
 

@@ -6,6 +6,7 @@ use steadfast_codec::types::Key;
 
 use super::{SortedSet, list};
 use crate::commands::args::{Args, SYNTAX_ERROR, wait_timeout};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::Edit;
@@ -17,6 +18,7 @@ pub(crate) const ZPOPMIN: Operation = Operation {
     summary: "Removes and returns the lowest-scoring members of a sorted set, with their scores.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::POP,
     run: Run::Write(|args| pop(args, End::Min)),
 };
 
@@ -33,6 +35,7 @@ pub(crate) const ZMPOP: Operation = Operation {
     summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
     category: Category::SortedSet,
     keys: Keys::COUNTED,
+    cost: Cost::KEYS,
     run: Run::Write(pop_several),
 };
 
@@ -42,6 +45,7 @@ pub(crate) const BZPOPMIN: Operation = Operation {
     summary: "Like BZPOPMAX, for the lowest score.",
     category: Category::SortedSet,
     keys: Keys::ALL_BUT_LAST,
+    cost: Cost::ARGUMENTS,
     run: Run::Write(|args| pop_one(args, End::Min)),
 };
 
@@ -58,6 +62,7 @@ pub(crate) const BZMPOP: Operation = Operation {
     summary: "Blocking variant of ZMPOP.",
     category: Category::SortedSet,
     keys: Keys::COUNTED_BY_SECOND,
+    cost: Cost::KEYS,
     run: Run::Write(|args| {
         let timeout = args.bytes()?;
         let pop = pop_several(args)?;

@@ -7,6 +7,7 @@ use steadfast_codec::types::Release;
 use super::bound::{self, Bound, Name};
 use super::{SortedSet, list};
 use crate::commands::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
 use crate::keyspace::collection::Content;
@@ -18,6 +19,7 @@ pub(crate) const ZRANGE: Operation = Operation {
     summary: "Returns sorted set members in a rank, score or lexicographical range.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| read(args, Form::Any)),
 };
 
@@ -27,6 +29,7 @@ pub(crate) const ZRANGESTORE: Operation = Operation {
     summary: "Stores the result of ZRANGE and returns its size.",
     category: Category::SortedSet,
     keys: Keys::TWO,
+    cost: Cost::KEYS,
     run: Run::Copy(|args| {
         let (destination, source) = (args.key()?, args.key()?);
         let range = Asked::parse(args, Form::Any)?;
@@ -55,6 +58,7 @@ pub(crate) const ZREVRANGE: Operation = Operation {
     summary: "Returns sorted set members in a rank range, in reverse order.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| read(args, Form::Ranks)),
 };
 
@@ -64,6 +68,7 @@ pub(crate) const ZRANGEBYSCORE: Operation = Operation {
     summary: "Returns sorted set members in a score range; ( excludes a score.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| read(args, Form::Scores { reversed: false })),
 };
 
@@ -81,6 +86,7 @@ pub(crate) const ZRANGEBYLEX: Operation = Operation {
     summary: "Returns equal-score members in a lexicographical range. - and + are unbounded, [a is inclusive and (a exclusive.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| read(args, Form::Names { reversed: false })),
 };
 
@@ -98,6 +104,7 @@ pub(crate) const ZCOUNT: Operation = Operation {
     summary: "Counts the sorted set members in a score range.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| count(args, Form::Scores { reversed: false })),
 };
 
@@ -114,12 +121,14 @@ pub(crate) const ZREMRANGEBYRANK: Operation = Operation {
     summary: "Removes the members in a rank range and returns the number removed.",
     category: Category::SortedSet,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.short_reply(),
     run: Run::Write(|args| remove(args, Form::Any)),
 };
 
 pub(crate) const ZREMRANGEBYSCORE: Operation = Operation {
     name: "ZREMRANGEBYSCORE",
     summary: "Removes the members in a score range and returns the number removed.",
+    cost: Cost::KEYS.short_reply(),
     run: Run::Write(|args| remove(args, Form::Scores { reversed: false })),
     ..ZCOUNT
 };

@@ -5,6 +5,7 @@ use steadfast_codec::types::LogTime;
 use self::deserialize::deserialize;
 use self::serialize::serialize;
 use crate::commands::args::{MILLISECOND, Moment, SYNTAX_ERROR};
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::counted_bytes;
@@ -20,6 +21,7 @@ pub const DUMP: Operation = Operation {
     summary: "Serialises a key's value for RESTORE, here or in Redis.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::KEYS,
     run: Run::Read(|args| {
         let key = args.key()?;
         Ok(Box::new(move |view| {
@@ -40,6 +42,7 @@ pub const RESTORE: Operation = Operation {
     summary: "Creates a key from DUMP output, from here or from Redis.",
     category: Category::Keyspace,
     keys: Keys::FIRST,
+    cost: Cost::KEYS.short_reply(),
     run: Run::Copy(|args| {
         let key = args.key()?;
         let moment = args.moment(MILLISECOND, Moment::In)?;

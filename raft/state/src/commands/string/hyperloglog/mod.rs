@@ -4,6 +4,7 @@ use steadfast_codec::types::Key;
 
 use self::sketch::Sketch;
 use super::replace;
+use crate::commands::cost::Cost;
 use crate::commands::{Failure, Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::keyspace::View;
@@ -20,6 +21,7 @@ pub(crate) const PFADD: Operation = Operation {
     summary: "Adds elements to a HyperLogLog and returns whether it changed.",
     category: Category::HyperLogLog,
     keys: Keys::FIRST,
+    cost: Cost::SKETCH.short_reply(),
     run: Run::Write(|args| {
         let key = args.key()?;
         let elements = if args.left() == 0 { Vec::new() } else { args.values()? };
@@ -45,6 +47,7 @@ pub(crate) const PFCOUNT: Operation = Operation {
     summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
     category: Category::HyperLogLog,
     keys: Keys::ALL,
+    cost: Cost::SKETCHES.searching(),
     run: Run::Read(|args| {
         let keys = args.keys()?;
         Ok(Box::new(move |view| Ok(Output::Integer(union(view, &keys)?.estimate()))))
@@ -57,6 +60,7 @@ pub(crate) const PFMERGE: Operation = Operation {
     summary: "Merges HyperLogLogs into the first one.",
     category: Category::HyperLogLog,
     keys: Keys::ALL,
+    cost: Cost::SKETCHES,
     run: Run::Write(|args| {
         let keys = args.keys()?;
         Ok(Box::new(move |edit| {
