@@ -14,12 +14,13 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder};
 use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
+use steadfast_state::entry::reply::Reply;
 use steadfast_state::machine::Applied;
 use tokio::time::Instant;
 
 use super::content::{Committed, Content};
 use super::machine::{Machine, Progress};
-use super::types::{Replies, Types};
+use super::types::Types;
 use crate::mutant::Mutant;
 
 /// Most entries taken from openraft at once. Kept small, because space for this many is allocated each time.
@@ -73,7 +74,7 @@ impl Machine {
             *steps += entry_steps;
             let Applied { replies, changes } = content.apply(&committed);
             self.replica.announce(&committed, &content, changes);
-            answers.extend(responder.map(|responder| (responder, Replies(replies))));
+            answers.extend(responder.map(|responder| (responder, replies)));
         }
         let progress = Progress::of(&content);
         // Unlock first: waiters lock the content while they hold the progress value.
@@ -94,7 +95,7 @@ impl Machine {
         };
         let (progress, replies, before) = self.replica.thread().run(apply).await?;
         self.replica.thread().discard(before);
-        self.finish(progress, began, responder.map(|responder| (responder, Replies(replies))));
+        self.finish(progress, began, responder.map(|responder| (responder, replies)));
         Ok(())
     }
 
@@ -109,7 +110,7 @@ impl Machine {
         &self,
         progress: Progress,
         began: Instant,
-        answers: impl IntoIterator<Item = (ApplyResponder<Types>, Replies)>,
+        answers: impl IntoIterator<Item = (ApplyResponder<Types>, Vec<Reply>)>,
     ) {
         self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
         self.time.observe_applied(progress.now);

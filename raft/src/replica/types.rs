@@ -30,16 +30,6 @@ impl fmt::Display for EncodedEntry {
     }
 }
 
-/// The replies to the commands of one entry, in order. Empty for entries of Raft's own.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Replies(pub Vec<Reply>);
-
-impl fmt::Display for Replies {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "({} replies)", self.0.len())
-    }
-}
-
 /// Hands the outcome of a proposal to whoever waits for it.
 pub struct OnComplete<T>(pub Box<dyn FnOnce(T) + Send>);
 
@@ -61,7 +51,8 @@ pub struct Types;
 
 impl RaftTypeConfig for Types {
     type D = EncodedEntry;
-    type R = Replies;
+    /// One for each command of an entry. None for entries of Raft's own.
+    type R = Vec<Reply>;
     type NodeId = u64;
     type Node = EmptyNode;
     type Term = u64;

@@ -143,7 +143,7 @@ fn a_list_that_grows_by_little_and_little_does_not_empty_the_cache() {
         let words = vec![script.into(), "1".into(), "early".into(), value.clone()];
         let answer = ask("EVAL", words).await.expect("it is answered");
         let answer = format!("{answer:?}");
-        assert!(answer.contains("OOM command not allowed: a key may not grow past"), "{answer}");
+        assert!(answer.contains("OutOfMemory, message: \"a key may not grow past"), "{answer}");
         for number in 0..2 * most {
             put(&host, &format!("key {number}"), value.clone(), None).await.expect("room is made");
         }

@@ -102,7 +102,7 @@ fn node_full_of_protected_keys_refuses_writes() {
         check_equal(&hosts).await;
         let refused = put(&hosts[0], "lock", value, None).await;
         assert!(matches!(refused, Err(RequestError::NotApplied(Refusal::MemoryFull { .. }))));
-        assert!(script(&hosts[0], "lock").await.contains("OOM"));
+        assert!(script(&hosts[0], "lock").await.contains("OutOfMemory"));
         assert_eq!(hosts[0].node.removed().evicted, 0);
     });
 }

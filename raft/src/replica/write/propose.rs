@@ -438,7 +438,7 @@ fn answer(
     match result {
         Ok(response) => {
             let term = position(&response.log_id).term;
-            let replies = response.data.0;
+            let replies = response.data;
             assert_eq!(clients.len(), replies.len(), "one reply for each command");
             let script_replies = script_replies.into_iter().chain(std::iter::repeat(None));
             for ((client, reply), of_script) in clients.into_iter().zip(replies).zip(script_replies)
