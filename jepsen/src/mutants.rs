@@ -106,18 +106,9 @@ impl Cell {
                 let steps = rounds.flat_map(|begins| {
                     steps.iter().map(move |&(at_ms, lasts_ms, name, target)| {
                         let shape = (name == Partition).then_some(Shape::Apart);
-                        Step {
-                            at_ms: begins + at_ms,
-                            lasts_ms,
-                            fault: Fault {
-                                name,
-                                target,
-                                shape,
-                                part: None,
-                                change: None,
-                                offset_ms: None,
-                            },
-                        }
+                        let (part, change, offset_ms) = (None, None, None);
+                        let fault = Fault { name, target, shape, part, change, offset_ms };
+                        Step { at_ms: begins + at_ms, lasts_ms, fault }
                     })
                 });
                 Schedule { seed, steps: steps.collect() }

@@ -162,6 +162,16 @@ impl Options {
         }
     }
 
+    fn time_ms(&self) -> u64 {
+        u64::try_from(self.time.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the schedule that was asked for, or draws one.
+    fn schedule(&self, nemeses: &[Nemesis], nodes: u32, shards: u32) -> Schedule {
+        let draw = || Schedule::draw(nemeses, nodes, shards, self.time_ms(), self.seed);
+        self.schedule.clone().unwrap_or_else(draw)
+    }
+
     /// Returns the checker settings. Each requested kind of fault must take effect; several leader
     /// faults must move a leader; membership changes must complete, and one must overlap another
     /// fault if any was requested. Only the first kind of disk corruption is required, because a
@@ -201,7 +211,7 @@ impl Options {
             "nodes": self.nodes,
             "shards": self.shards,
             "concurrency": self.concurrency,
-            "time_ms": u64::try_from(self.time.as_millis()).unwrap_or(u64::MAX),
+            "time_ms": self.time_ms(),
             "seed": self.seed,
             "env": format!("{:?}", self.setup.kind).to_lowercase(),
             "environment": self.environment.iter().cloned().collect::<BTreeMap<_, _>>(),
@@ -219,10 +229,7 @@ const UNSERVED_READ_MAX: Duration = Duration::from_secs(15);
 pub(crate) async fn run(options: &Options) -> Result<Outcome, RunError> {
     let mut outcome = Outcome { ours: true, ..Outcome::default() };
     let nemeses = usable(options, &mut outcome);
-    let main_ms = u64::try_from(options.time.as_millis()).unwrap_or(u64::MAX);
-    let schedule = options.schedule.clone().unwrap_or_else(|| {
-        Schedule::draw(&nemeses, options.nodes, options.shards, main_ms, options.seed)
-    });
+    let schedule = options.schedule(&nemeses, options.nodes, options.shards);
     let mut settings = write_plan(options, &schedule)?;
     let changes_members = schedule.kinds().contains(&Nemesis::Membership);
     let spares = if changes_members { SPARES } else { 0 };
@@ -241,7 +248,7 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, RunError> {
         options.seed,
         options.workload.keys(options.shards, options.protocol),
     );
-    let shared = Arc::new(shared.speaking(options.protocol, None).working(options.workload));
+    let shared = Arc::new(shared.with_workload(options.workload, options.protocol, None));
     let compare =
         Compare::new(&shared.machines, &recorder, None).map_err(|error| cluster(&error))?;
     let testbed = Testbed::new(env, machines.clone(), observer.clone(), options.shards);
@@ -503,13 +510,9 @@ pub(crate) async fn run_existing(
     say(options.quiet, &format!("keys begin with {prefix}, and are deleted in the end"));
     let keys = options.workload.keys(shards, Protocol::Http);
     let shared = Shared::new(Arc::clone(&recorder), targets, prefix, options.seed, keys);
-    let shared = shared.speaking(Protocol::Http, options.token.clone()).working(options.workload);
+    let shared = shared.with_workload(options.workload, Protocol::Http, options.token.clone());
     let shared = Arc::new(shared);
-    let main_ms = u64::try_from(options.time.as_millis()).unwrap_or(u64::MAX);
-    let schedule = options
-        .schedule
-        .clone()
-        .unwrap_or_else(|| Schedule::draw(&options.nemeses, nodes, shards, main_ms, options.seed));
+    let schedule = options.schedule(&options.nemeses, nodes, shards);
     write_json(&options.folder.join(SCHEDULE), &json!(schedule))?;
     let mut settings = options.settings(&schedule);
     write_json(&options.folder.join(SETTINGS), &json!(settings))?;

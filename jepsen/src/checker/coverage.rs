@@ -22,7 +22,7 @@ use crate::history::{
 /// The minimum coverage required.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Minima {
+pub(crate) struct Minima {
     /// Acknowledged operations.
     pub(crate) ok: u64,
     /// Of each function that was tried.

@@ -78,13 +78,12 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CounterExample {
     /// What is wrong, in a sentence.
-    pub why: String,
-    /// The key, if it is about one.
-    pub key: Option<String>,
+    pub(crate) why: String,
+    pub(crate) key: Option<String>,
     /// The operations that show it, as places in [`History::operations`], in their order.
-    pub operations: Vec<usize>,
+    pub(crate) operations: Vec<usize>,
     /// None of them can be left out.
-    pub minimal: bool,
+    pub(crate) minimal: bool,
 }
 
 /// A verdict, and what it rests on.
@@ -101,7 +100,7 @@ pub struct Finding {
 impl Verdict {
     /// Returns the more severe verdict: invalid, then unknown, then valid.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub(crate) fn and(self, other: Self) -> Self {
         match (&self, &other) {
             (Self::Invalid(_), _) | (Self::Unknown(_), Self::Valid | Self::Unknown(_)) => self,
             (Self::Valid, _) | (Self::Unknown(_), Self::Invalid(_)) => other,
@@ -120,7 +119,7 @@ impl Verdict {
 
 impl CounterExample {
     /// A violation that these few operations show by themselves.
-    pub fn of(history: &History, why: String, mut operations: Vec<usize>) -> Self {
+    pub(crate) fn of(history: &History, why: String, mut operations: Vec<usize>) -> Self {
         operations.sort_unstable();
         operations.dedup();
         let first = operations.first().and_then(|&place| history.operations[place].key);
@@ -136,19 +135,18 @@ impl CounterExample {
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
     /// How long the search for an order may take, over all keys.
-    pub search_ms: u64,
+    pub(crate) search_ms: u64,
     /// How much memory it may take.
-    pub search_bytes: usize,
+    pub(crate) search_bytes: usize,
     /// How much two clocks may differ over the age of a stale answer.
-    pub clock_allowance_ms: u64,
+    pub(crate) clock_allowance_ms: u64,
     /// How long a shard has to serve again after the heal.
-    pub patience_ms: u64,
+    pub(crate) patience_ms: u64,
     /// Whether answers name versions, as those over HTTP do: then they are checked, too.
-    pub versions: bool,
+    pub(crate) versions: bool,
     /// Whether the cluster evicts, so any key may vanish at any time.
-    pub evicts: bool,
-    /// The minimum coverage.
-    pub minima: Minima,
+    pub(crate) evicts: bool,
+    pub(crate) minima: Minima,
 }
 
 impl Default for Settings {
@@ -221,7 +219,7 @@ pub fn check(history: &History, settings: &Settings) -> Results {
 
 impl Results {
     /// Returns what `results.json` holds.
-    pub fn to_json(&self, history: &History, settings: &Settings) -> Value {
+    pub(crate) fn to_json(&self, history: &History, settings: &Settings) -> Value {
         let findings = self.findings.iter().map(|finding| finding_json(history, finding));
         json!({
             "verdict": self.verdict.word(),

@@ -22,9 +22,8 @@ use serde::{Deserialize, Serialize};
 mod operations;
 mod recorder;
 
-pub use operations::{
-    Change, Fault, History, HistoryError, KeyId, Moment, Operation, Outcome, Pairing, faults, read,
-};
+pub(crate) use operations::{Fault, HistoryError, KeyId, Moment, Outcome, faults, read};
+pub use operations::{History, Operation, Pairing};
 pub(crate) use recorder::{Begun, Call, End, Recorder, Stopwatch};
 
 /// One line of a history.
@@ -108,35 +107,33 @@ pub struct Answer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     /// Whether there is another after it.
-    pub more: bool,
+    pub(crate) more: bool,
     /// The shards that it comes from, each with its count of mutations as of the page.
-    pub shards: Vec<(u32, u64)>,
+    pub(crate) shards: Vec<(u32, u64)>,
 }
 
 /// An account of a bank, and what is in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
-    /// Which of the bank's, from 0.
-    pub account: u32,
+    pub(crate) account: u32,
     /// What is in it. It is never less than nothing, unless something is wrong.
-    pub balance: i64,
+    pub(crate) balance: i64,
     /// The transfer that left it so: its value.
-    pub by: u64,
+    pub(crate) by: u64,
     /// The version: the one that it has, or that a transfer expects; 0: no such key.
-    pub revision: u64,
+    pub(crate) revision: u64,
 }
 
 /// What a replica said of its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// The node that keeps it.
-    pub node: u32,
+    pub(crate) node: u32,
     /// The last entry that it has applied, and the term of that: `None` if it did not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub as_of: Option<(u64, Term)>,
+    pub(crate) as_of: Option<(u64, Term)>,
     /// The hash of its state as of that entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hash: Option<String>,
+    pub(crate) hash: Option<String>,
 }
 
 /// Who does something.

@@ -15,64 +15,55 @@ pub struct History {
     /// What clients did.
     pub operations: Vec<Operation>,
     /// The names of the keys; operations know them by their place here.
-    pub keys: Vec<String>,
+    pub(crate) keys: Vec<String>,
     /// What the nemesis did, event by event.
-    pub faults: Vec<Event>,
+    pub(crate) faults: Vec<Event>,
     /// What replicas said of their states, event by event.
-    pub comparisons: Vec<Event>,
-    /// How many events there are.
-    pub events: u64,
-    /// When the last of them was noted.
-    pub last_ns: u64,
+    pub(crate) comparisons: Vec<Event>,
+    pub(crate) events: u64,
+    pub(crate) last_ns: u64,
     /// How many bytes of an unfinished last line were cut.
-    pub cut_bytes: Option<usize>,
+    pub(crate) cut_bytes: Option<usize>,
     /// Whether its last line is the mark of its end.
-    pub ended: bool,
+    pub(crate) ended: bool,
 }
 
 /// A key, by its place in [`History::keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KeyId(pub u32);
+pub(crate) struct KeyId(pub(crate) u32);
 
 /// Something a client did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Which client.
-    pub process: u64,
-    /// What it did.
-    pub function: Function,
-    /// The key it did it to.
-    pub key: Option<KeyId>,
+    pub(crate) process: u64,
+    pub(crate) function: Function,
+    pub(crate) key: Option<KeyId>,
     /// What it was to write.
-    pub value: Value,
+    pub(crate) value: Value,
     /// What it asked for, if it is a read.
-    pub mode: Option<Mode>,
-    /// How long the key was to live.
-    pub ttl_ms: Option<u64>,
+    pub(crate) mode: Option<Mode>,
+    pub(crate) ttl_ms: Option<u64>,
     /// The node that was asked.
-    pub node: Option<u32>,
+    pub(crate) node: Option<u32>,
     /// The version that a compare-and-swap expects, if given; none for an absent key.
-    pub counts_on: Option<u64>,
+    pub(crate) counts_on: Option<u64>,
     /// What was to be in accounts.
-    pub accounts: Vec<Account>,
+    pub(crate) accounts: Vec<Account>,
     /// When it was invoked.
-    pub call: Moment,
-    /// How it ended.
-    pub outcome: Outcome,
+    pub(crate) call: Moment,
+    pub(crate) outcome: Outcome,
 }
 
-/// An event's index and time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// The index. It is unique, so it orders events with equal times.
-    pub index: u64,
+    pub(crate) index: u64,
     /// Nanoseconds since the run began.
-    pub time_ns: u64,
+    pub(crate) time_ns: u64,
 }
 
-/// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// It was done, before this moment.
     Ok(Moment, Box<Answer>),
     /// It was not done and never will be. If it was a condition that did not hold: what the key is
@@ -85,7 +76,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// Returns the type of its completion in a history: `ok`, `fail` or `info`.
-    pub fn word(&self) -> &'static str {
+    pub(crate) fn word(&self) -> &'static str {
         match self {
             Self::Ok(..) => "ok",
             Self::Fail(..) => "fail",
@@ -96,7 +87,7 @@ impl Outcome {
 
 impl Operation {
     /// The answer, if it was done.
-    pub fn answer(&self) -> Option<&Answer> {
+    pub(crate) fn answer(&self) -> Option<&Answer> {
         match &self.outcome {
             Outcome::Ok(_, answer) => Some(answer),
             Outcome::Fail(..) | Outcome::Open(..) => None,
@@ -104,7 +95,7 @@ impl Operation {
     }
 
     /// The response and its time, for a success or a failed condition.
-    pub fn response(&self) -> Option<(Moment, &Answer)> {
+    pub(crate) fn response(&self) -> Option<(Moment, &Answer)> {
         match &self.outcome {
             Outcome::Ok(moment, answer) | Outcome::Fail(moment, _, Some(answer)) => {
                 Some((*moment, answer))
@@ -114,7 +105,7 @@ impl Operation {
     }
 
     /// The index by which it took effect, if it did: `u64::MAX` if it is open.
-    pub fn end_index(&self) -> u64 {
+    pub(crate) fn end_index(&self) -> u64 {
         match &self.outcome {
             Outcome::Ok(moment, _) | Outcome::Fail(moment, ..) => moment.index,
             Outcome::Open(..) => u64::MAX,
@@ -122,7 +113,7 @@ impl Operation {
     }
 
     /// When its client stopped waiting.
-    pub fn end(&self) -> Option<Moment> {
+    pub(crate) fn end(&self) -> Option<Moment> {
         match &self.outcome {
             Outcome::Ok(moment, _) | Outcome::Fail(moment, ..) => Some(*moment),
             Outcome::Open(moment, _) => *moment,
@@ -130,7 +121,7 @@ impl Operation {
     }
 
     /// Why it was not done, or why nobody knows.
-    pub fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         match &self.outcome {
             Outcome::Ok(..) => None,
             Outcome::Fail(_, error, _) | Outcome::Open(_, error) => Some(error),
@@ -139,62 +130,30 @@ impl Operation {
 }
 
 impl History {
-    /// The name of a key.
-    pub fn key(&self, KeyId(id): KeyId) -> &str {
+    pub(crate) fn key(&self, KeyId(id): KeyId) -> &str {
         &self.keys[id as usize]
     }
 }
 
-/// Events do not make up operations.
+/// Why events do not make up operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PairingError {
-    /// An index is skipped or repeated.
     #[error("index {index} where {expected} is due: lines are missing, doubled or out of order")]
-    Index {
-        /// What it says.
-        index: u64,
-        /// What it had to say.
-        expected: u64,
-    },
-    /// The clock went back.
+    Index { index: u64, expected: u64 },
     #[error("its time {time_ns} is before that of the line above, {before_ns}")]
-    Time {
-        /// What it says.
-        time_ns: u64,
-        /// What the line above says.
-        before_ns: u64,
-    },
-    /// A client does two things at a time.
+    Time { time_ns: u64, before_ns: u64 },
     #[error("process {process} invokes while its last operation has not ended")]
-    Busy {
-        /// Which client.
-        process: u64,
-    },
-    /// A client goes on although one of its operations may still take effect.
+    Busy { process: u64 },
     #[error("process {process} invokes although an operation of it ended in info")]
-    Crashed {
-        /// Which client.
-        process: u64,
-    },
-    /// An end without a beginning.
+    Crashed { process: u64 },
     #[error("process {process} completes what it did not invoke")]
-    Idle {
-        /// Which client.
-        process: u64,
-    },
-    /// An end of something else than what began.
+    Idle { process: u64 },
     #[error("process {process} completes another operation than the one it invoked")]
-    Mismatch {
-        /// Which client.
-        process: u64,
-    },
-    /// A compare-and-swap without a pair of values.
+    Mismatch { process: u64 },
     #[error("a cas has a pair of values")]
     Pair,
-    /// A pair of values where there is none.
     #[error("only a cas has a null in a list")]
     NoPair,
-    /// More keys than are counted.
     #[error("more than 2^32 keys")]
     Keys,
 }
@@ -245,7 +204,7 @@ impl Pairing {
     }
 
     /// Records that the last line was unfinished.
-    pub fn cut(&mut self, bytes: usize) {
+    pub(crate) fn cut(&mut self, bytes: usize) {
         self.history.cut_bytes = Some(bytes);
     }
 
@@ -333,29 +292,15 @@ fn by_function(function: Function, value: Value) -> Result<Value, PairingError> 
     }
 }
 
-/// Why a history cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum HistoryError {
-    /// The file cannot be read.
+pub(crate) enum HistoryError {
     #[error("{path}: {source}")]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The OS error.
-        source: io::Error,
-    },
-    /// A line is malformed.
+    Io { path: PathBuf, source: io::Error },
     #[error("line {line}: {why}")]
-    Line {
-        /// Which one, from 1.
-        line: u64,
-        /// What is wrong with it.
-        why: String,
-    },
+    Line { line: u64, why: String },
 }
 
-/// Reads a whole history from a file.
-pub fn read(path: &Path) -> Result<History, HistoryError> {
+pub(crate) fn read(path: &Path) -> Result<History, HistoryError> {
     let io = |source| HistoryError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(io)?;
     let mut input = BufReader::with_capacity(1 << 18, file);
@@ -380,39 +325,35 @@ pub fn read(path: &Path) -> Result<History, HistoryError> {
     Ok(pairing.finish())
 }
 
-/// A fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
-    /// Which one.
-    pub name: String,
+pub(crate) struct Fault {
+    pub(crate) name: String,
     /// Its place in the schedule, if it is told: two of one name may last at the same time.
-    pub step: Option<u64>,
-    /// When it began.
-    pub from_ns: u64,
+    pub(crate) step: Option<u64>,
+    pub(crate) from_ns: u64,
     /// When it was repaired, if it was.
-    pub until_ns: Option<u64>,
-    /// The nodes that it affected.
-    pub nodes: Vec<u64>,
+    pub(crate) until_ns: Option<u64>,
+    pub(crate) nodes: Vec<u64>,
     /// Whether it took effect, according to its events.
-    pub bit: Option<bool>,
+    pub(crate) bit: Option<bool>,
     /// Whether it had no effect for a recorded reason, such as a rejected request.
-    pub void: bool,
+    pub(crate) void: bool,
     /// The completed membership change, if it was one.
-    pub change: Option<Change>,
+    pub(crate) change: Option<Change>,
 }
 
 /// A membership change that was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub(crate) struct Change {
     /// What operators call it, such as `replace`.
-    pub kind: String,
+    pub(crate) kind: String,
     /// When the cluster was executing it, excluding rejected attempts.
-    pub during_ns: Range<u64>,
+    pub(crate) during_ns: Range<u64>,
 }
 
 /// Returns the faults of a history in the order in which they began. Events belong to one fault by
 /// its name and, where both tell it, its step, until it is healed; a heal without a name ends all.
-pub fn faults(history: &History) -> Vec<Fault> {
+pub(crate) fn faults(history: &History) -> Vec<Fault> {
     let mut faults: Vec<Fault> = Vec::new();
     for event in &history.faults {
         let (name, step) = (name(event), step(event));

@@ -263,14 +263,13 @@ impl Shared {
         }
     }
 
-    #[must_use]
-    pub(crate) fn speaking(self, protocol: Protocol, token: Option<Token>) -> Self {
-        Self { protocol, token, ..self }
-    }
-
-    #[must_use]
-    pub(crate) fn working(self, workload: Workload) -> Self {
-        Self { value_bytes: workload.value_bytes(), ..self }
+    pub(crate) fn with_workload(
+        self,
+        workload: Workload,
+        protocol: Protocol,
+        token: Option<Token>,
+    ) -> Self {
+        Self { protocol, token, value_bytes: workload.value_bytes(), ..self }
     }
 
     /// Returns the places of the machines whose nodes belong to the cluster, as far as is known.
