@@ -9,7 +9,6 @@
 //! ```
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -141,11 +140,7 @@ fn completed() -> clap::Command {
 fn complete(shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut completed(), "steadfast", &mut script);
-    match std::io::stdout().write_all(&script) {
-        // The pipe was closed, as by `head`.
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        written => written.context("the completions cannot be printed"),
-    }
+    tool::write_stdout(&script).context("the completions cannot be printed")
 }
 
 fn main() -> ExitCode {
