@@ -8,8 +8,8 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
 use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::call::Transacted;
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::limit;
 use tokio::time::Instant;
 
 use super::clients::Client;
@@ -135,26 +135,21 @@ impl Batch {
         let shares_limits =
             is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let result = if has_overflow || shares_limits {
-            Box::pin(node.transact(Vec::new(), calls.clone(), deadline)).await
+            let outputs = Box::pin(node.transact(Vec::new(), calls.clone(), deadline)).await;
+            outputs.map(|outputs| outputs.expect("it watches no keys"))
         } else {
-            let answer = node.run(&mut calls, consistency, deadline).await;
-            answer.map(|it| Transacted::Ran(it.body))
+            node.run(&mut calls, consistency, deadline).await.map(|response| response.body)
         };
         let count = self.commands.len();
         let outcome = match result {
-            Ok(Transacted::Ran(outputs)) if has_overflow => {
-                Outcome::Answered(vec![concatenate(outputs)])
-            }
-            Ok(Transacted::Ran(outputs)) => Outcome::Answered(outputs),
-            Ok(Transacted::Aborted(why)) if has_overflow => {
-                Outcome::Answered(vec![why.into_cause().into()])
-            }
-            // Each attempt may run a script until its time is up.
-            Ok(Transacted::Aborted(_)) if calls.iter().any(|it| it.script().is_some()) => {
-                Outcome::TooLarge(1)
-            }
-            Ok(Transacted::Aborted(_)) => Outcome::TooLarge(count.div_ceil(4)),
-            Ok(Transacted::WatchedKeyChanged) => unreachable!("it watches no keys"),
+            Ok(outputs) => match limit::aborted(&outputs) {
+                None if has_overflow => Outcome::Answered(vec![concatenate(outputs)]),
+                None => Outcome::Answered(outputs),
+                Some(why) if has_overflow => Outcome::Answered(vec![why.into_cause().into()]),
+                // Each attempt may run a script until its time is up.
+                Some(_) if calls.iter().any(|it| it.script().is_some()) => Outcome::TooLarge(1),
+                Some(_) => Outcome::TooLarge(count.div_ceil(4)),
+            },
             Err(error) if is_logged && 1 < count && depends_on_commands(&error) => {
                 Outcome::TooLarge(count.div_ceil(4))
             }

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, integer, wrong_number_for};
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::Failure;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

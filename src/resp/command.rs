@@ -12,9 +12,10 @@ use steadfast_state::commands::args::{
     ECHOED_BYTES_MAX, SYNTAX_ERROR, echoed, wrong_arity, wrong_number_for,
 };
 use steadfast_state::commands::pattern::literal_prefix;
-use steadfast_state::commands::{Failure, Keys, OPERATIONS, Operation};
+use steadfast_state::commands::{Keys, OPERATIONS, Operation};
 use steadfast_state::entry::access::Rights;
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::Failure;
 use steadfast_state::permissions::{Category, Denied, Need, Permission};
 
 use super::port::Port;

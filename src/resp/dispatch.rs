@@ -5,8 +5,9 @@ use steadfast_codec::limits;
 use steadfast_raft::node::api::Consistency;
 use steadfast_state::commands::args::Arity;
 use steadfast_state::commands::wait::Wait;
-use steadfast_state::commands::{Failure, FailureKind, Keys, Operation};
+use steadfast_state::commands::{Keys, Operation};
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::Need;
 use tokio::io::{AsyncRead, AsyncWrite};
 

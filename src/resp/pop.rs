@@ -6,9 +6,10 @@ use std::sync::Arc;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::blocking::{BlockingCall, QueuePlace};
+use steadfast_state::commands::Operation;
 use steadfast_state::commands::wait::Wait;
-use steadfast_state::commands::{Failure, Operation};
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::failure::Failure;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::clients::Disconnected;

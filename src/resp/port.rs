@@ -8,8 +8,9 @@ use steadfast_codec::types::Slot;
 use steadfast_raft::node::api::{RequestError, Route};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::WaitQueues;
-use steadfast_state::commands::{Failure, FailureKind, Operation};
+use steadfast_state::commands::Operation;
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::capacity::Capacity;

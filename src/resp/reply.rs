@@ -6,8 +6,8 @@ use std::io::{self, IoSlice};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use steadfast_raft::node::api::{Refusal, RequestError};
 use steadfast_state::commands::args::echoed;
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::{Failure, FailureKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// Values of at least this size are sent without copying, which would be slower and double the memory.

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
-use steadfast_state::commands::{Failure, FailureKind, Operation};
+use steadfast_state::commands::Operation;
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::failure::{Failure, FailureKind};
 
 use super::port::Port;
 use super::reply::is_refusal;

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_state::commands::args::integer;
-use steadfast_state::commands::{Failure, OPERATIONS, Operation};
+use steadfast_state::commands::{OPERATIONS, Operation};
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::failure::Failure;
 
 use super::clients::Client;
 use super::reply::{count, map, text};

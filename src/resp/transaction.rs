@@ -7,10 +7,11 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::call::{CROSSSLOT, Transacted};
-use steadfast_state::commands::{Failure, FailureKind};
+use steadfast_raft::service::call::CROSSSLOT;
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::request::Condition;
+use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::limit;
 use tokio::time::Instant;
 
 use super::parser::memory_bytes;
@@ -255,9 +256,8 @@ impl Transaction {
         }
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         match node.transact(watched, calls, deadline).await {
-            Ok(Transacted::Ran(outputs)) => Ok(Some((outputs, own))),
-            Ok(Transacted::WatchedKeyChanged) => Ok(None),
-            Ok(Transacted::Aborted(why)) => Err(why),
+            Ok(Some(outputs)) => limit::aborted(&outputs).map_or(Ok(Some((outputs, own))), Err),
+            Ok(None) => Ok(None),
             Err(error) => Err(port.failure(&error, slots.first().copied(), true)),
         }
     }

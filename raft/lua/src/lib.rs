@@ -36,10 +36,11 @@ use mlua::{
 use rustix::time::{ClockId, clock_gettime};
 use sha1::{Digest, Sha1};
 use steadfast_codec::limits;
-use steadfast_state::commands::context::SeededRng;
 use steadfast_state::commands::script::{NO_SCRIPT, SLOW, Script, Stage};
-use steadfast_state::commands::{Failure, FailureKind, limit};
+use steadfast_state::context::SeededRng;
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::{Failure, FailureKind};
+use steadfast_state::limit;
 
 mod bits;
 mod json;

@@ -6,12 +6,12 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::script::{Script, Stage};
 use steadfast_state::entry::access::Rights;
 use steadfast_state::entry::call::Output;
 use steadfast_state::entry::library::{Function, Library};
 use steadfast_state::entry::request::BatchOptions;
+use steadfast_state::failure::Failure;
 use steadfast_state::keyspace::Keyspace;
 
 /// Collects what the code after it registers.

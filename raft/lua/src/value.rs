@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 use steadfast_codec::limits;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::number::shown;
 use steadfast_state::entry::call::{DEPTH_MAX, Output};
+use steadfast_state::failure::Failure;
 
 use super::Running;
 

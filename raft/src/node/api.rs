@@ -9,8 +9,8 @@ use steadfast_codec::types::{
     ClusterId, Epoch, LogPosition, NodeId, Release, Revision, Role, ShardId, Slot, Term,
 };
 use steadfast_state::entry::namespace::Violation;
-pub use steadfast_state::keyspace::collection::{Collection, Content, Held, Kind};
 use steadfast_state::machine::meta::NodePhase;
+pub use steadfast_state::values::collection::{Collection, Content, Held, Kind};
 
 pub use crate::replica::read::scan::{ItemPage, Listed, Scan, ScanPage};
 pub use crate::replica::response::{Found, Guarantee, ResponseHeader, ShardResponse, Stages};

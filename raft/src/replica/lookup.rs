@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use steadfast_codec::types::{Epoch, Key, LogTime, ReplicaId, Revision, Slot, TtlMs};
-use steadfast_state::commands::FailureKind;
-use steadfast_state::commands::context::CallContext;
+use steadfast_state::context::CallContext;
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
+use steadfast_state::failure::FailureKind;
 use steadfast_state::machine::{State, Stored};
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use steadfast_codec::types::{Epoch, LogTime, NodeId, Revision, ShardId, Term, TtlMs, Value};
-use steadfast_state::keyspace::collection::Held;
+use steadfast_state::values::collection::Held;
 
 /// A shard's answer, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,12 +8,12 @@ use steadfast_codec::DecodeError;
 use steadfast_codec::types::{
     Epoch, Key, LogTime, NodeId, ReplicaId, Revision, ShardId, Term, TtlMs, Value,
 };
-use steadfast_state::commands::zset::SortedSet;
 use steadfast_state::entry::Command;
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::reply::{KeyResult, WriteResult};
 use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
+use steadfast_state::values::zset::SortedSet;
 
 use super::forward::{decode_verdict, encode_request, encode_verdict};
 use super::incoming::ForwardedRequest;

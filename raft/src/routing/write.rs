@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use steadfast_codec::types::{Epoch, ShardId};
 use steadfast_codec::{DecodeError, Encode, Sink, Source};
-use steadfast_state::commands::FailureKind;
 use steadfast_state::entry::call::ScriptTime;
 use steadfast_state::entry::reply::{CommandResult, Reply, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::{Command, codec};
+use steadfast_state::failure::FailureKind;
 use tokio::time::Instant;
 
 use super::Router;

@@ -7,14 +7,15 @@ use futures_util::future::{join_all, try_join_all};
 use rand::RngExt as _;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Release, Revision, ShardId, Slot};
+use steadfast_state::commands;
 use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::sort;
-use steadfast_state::commands::{self, Failure, FailureKind, limit};
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::request::{
     BatchOptions, Condition, KeyCommand, Predicate, WriteRequest,
 };
+use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{Denied, Need, Permission};
 use tokio::time::Instant;
 
@@ -27,17 +28,6 @@ use crate::sys::runtime;
 /// Redis's error for keys in different slots.
 pub const CROSSSLOT: Failure =
     Failure::fixed(FailureKind::CrossSlot, "Keys in request don't hash to the same slot");
-
-/// How a transaction ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Transacted {
-    /// It ran, and these are the replies of its calls.
-    Ran(Vec<Output>),
-    /// A watched key had changed, so nothing ran.
-    WatchedKeyChanged,
-    /// A call exceeded a [limit], so nothing changed. The error begins with `EXECABORT`.
-    Aborted(Failure),
-}
 
 /// How many keys with a prefix were deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,21 +130,17 @@ impl Node {
         Ok(Condition { key, predicate: Predicate::Unchanged { revision, since } })
     }
 
-    /// Runs calls of one shard as `EXEC` does: unless a watched key has changed, even if it was changed back.
+    /// Runs calls of one shard as `EXEC` does. `None`: a watched key has changed, even if it was changed back.
+    /// If a limit undid them, there is one reply for all: see [`limit::aborted`].
     pub async fn transact(
         &self,
         watched: Vec<Condition>,
         calls: Vec<Call>,
         deadline: Instant,
-    ) -> Result<Transacted, RequestError> {
+    ) -> Result<Option<Vec<Output>>, RequestError> {
         let options = BatchOptions { is_transaction: true, ..BatchOptions::default() };
         let mut batch = WriteRequest::batch(watched, calls, options);
-        Ok(match self.write(&mut batch, deadline).await?.body.into_outputs() {
-            None => Transacted::WatchedKeyChanged,
-            Some(outputs) => {
-                limit::aborted(&outputs).map_or(Transacted::Ran(outputs), Transacted::Aborted)
-            }
-        })
+        Ok(self.write(&mut batch, deadline).await?.body.into_outputs())
     }
 
     /// Whether a limit undoes a whole transaction, which it does once all nodes run 0.3.

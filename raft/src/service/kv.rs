@@ -5,10 +5,10 @@ use std::borrow::BorrowMut;
 use rand::RngExt as _;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Release, ShardId};
-use steadfast_state::commands::FailureKind;
 use steadfast_state::entry::call::{Output, Published};
 use steadfast_state::entry::reply::{KeyResult, WriteResult};
 use steadfast_state::entry::request::{BatchOptions, Predicate, RequestMode, WriteRequest};
+use steadfast_state::failure::FailureKind;
 use steadfast_state::permissions::{Denied, Permission};
 use tokio::time::Instant;
 

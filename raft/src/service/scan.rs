@@ -159,7 +159,7 @@ fn merge(scanned: Vec<ShardResponse<ScanPage>>, keys_max: usize) -> Page {
 mod tests {
     use bytes::Bytes;
     use steadfast_codec::types::{Epoch, LogTime, NodeId, Revision, Term};
-    use steadfast_state::keyspace::collection::Kind;
+    use steadfast_state::values::collection::Kind;
 
     use super::*;
 

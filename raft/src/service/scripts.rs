@@ -9,10 +9,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_lua::library;
+use steadfast_state::commands::Operation;
 use steadfast_state::commands::args::{wrong_arity, wrong_number_for};
 use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
-use steadfast_state::commands::{Failure, Operation};
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::failure::Failure;
 
 use crate::service::Node;
 

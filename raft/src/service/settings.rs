@@ -11,13 +11,13 @@ use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_lua::library;
-use steadfast_state::commands::Failure;
 use steadfast_state::entry::Command;
 use steadfast_state::entry::access::Users;
 use steadfast_state::entry::eviction::Policy;
 use steadfast_state::entry::library::{Libraries, Library};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{NamespaceError, Namespaces};
+use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep};
 
 use crate::node::api::{NodeFacts, Refusal, RequestError, Route, UnknownOutcome};

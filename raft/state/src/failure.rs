@@ -191,6 +191,12 @@ impl From<ValueTooLong> for Failure {
     }
 }
 
+/// Redis's error for a key of the wrong type.
+pub const WRONG_TYPE: Failure = Failure::fixed(
+    FailureKind::WrongType,
+    "Operation against a key holding the wrong kind of value",
+);
+
 #[cfg(test)]
 mod tests {
     use super::*;

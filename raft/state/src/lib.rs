@@ -4,19 +4,24 @@
 //!   machine      apply(entry) -> replies, changed keys; the content of snapshots
 //!   commands     SET, HGET, ZADD, ...: one declaration each
 //!   permissions  what a user's rights allow
-//!   keyspace     keys, values, deadlines
-//!   entry        log entries and their bytes
+//!   keyspace     keys, deadlines, eviction, rollback
+//!   values       hashes, lists, sets, streams, ...: as they are stored
+//!   context      a command's budgets and random seed; `limit` has their errors
+//!   entry        log entries, requests, replies, and their bytes
 //!   failure      why a command failed
 //! ```
 //!
 //! The crate depends on no runtime, clock or Raft library, so nothing in it can differ between replicas.
 
 pub mod commands;
+pub mod context;
 pub mod entry;
-mod failure;
+pub mod failure;
 pub mod keyspace;
+pub mod limit;
 pub mod machine;
 pub mod permissions;
+pub mod values;
 
 /// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.
 #[cfg(test)]

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, echoed, integer};
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::access::{Grant, User, Users};
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::Need;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_raft::node::api::Consistency;
 use steadfast_state::commands::args::{SYNTAX_ERROR, integer, wrong_number_for};
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::{Failure, FailureKind};
 
 use super::info::REDIS_VERSION;
 use crate::access::{self, LoginError};

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::service::pubsub::notifications::NotifyFlags;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::args::{SYNTAX_ERROR, echoed, integer};
 use steadfast_state::commands::pattern::matches;
 use steadfast_state::entry::call::Output;
 use steadfast_state::entry::eviction::Policy;
+use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
 use crate::resp::command::CommandFlag::{Admin, Audit};

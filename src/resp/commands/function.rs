@@ -1,12 +1,12 @@
 //! `FUNCTION`: the libraries of the whole cluster.
 
 use steadfast_codec::limits;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::args::echoed;
 use steadfast_state::commands::pattern::matches;
 use steadfast_state::commands::script::NOT_BUSY;
 use steadfast_state::entry::call::Output;
 use steadfast_state::entry::library::{Function, Libraries};
+use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
 use super::introspection::help;

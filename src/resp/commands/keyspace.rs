@@ -8,8 +8,8 @@ use steadfast_raft::service::Node;
 use steadfast_raft::service::cursors::ScanError;
 use steadfast_state::commands::args::{self, NOT_AN_INTEGER, SYNTAX_ERROR, integer};
 use steadfast_state::commands::pattern::{literal_prefix, matches};
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use crate::resp::command::{HandlerResult, Invocation, is_word};

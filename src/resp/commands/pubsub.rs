@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use steadfast_raft::service::Node;
 use steadfast_raft::service::pubsub::Interest::{self, Channel, Pattern, ShardChannel};
-use steadfast_state::commands::Failure;
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::Failure;
 
 use crate::resp::command::CommandHandler::Async;
 use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand};

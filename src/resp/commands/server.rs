@@ -2,8 +2,8 @@
 
 use steadfast_codec::types::Slot;
 use steadfast_state::commands::args::{NOT_AN_INTEGER, integer};
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::Output;
+use steadfast_state::failure::{Failure, FailureKind};
 
 use super::keyspace;
 use crate::resp::cluster::Topology;

@@ -102,7 +102,7 @@ fn a_consumer_stops_waiting_when_its_stream_is_replaced() {
         assert_eq!(client.ask("XGROUP CREATE s g $ MKSTREAM").await, "+OK");
         let mut consumer = waiting(&port, "XREADGROUP GROUP g c BLOCK 9000 STREAMS s >").await;
         assert_eq!(client.ask("SET s text").await, "+OK");
-        consumer.takes(format!("-{}\r\n", steadfast_state::commands::WRONG_TYPE).as_bytes()).await;
+        consumer.takes(format!("-{}\r\n", steadfast_state::failure::WRONG_TYPE).as_bytes()).await;
     });
 }
 

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
 use steadfast_codec::types::{Epoch, Key, LogTime, Revision, TtlMs};
 use steadfast_state::commands::number;
-use steadfast_state::commands::zset::Scored;
-use steadfast_state::keyspace::collection::{Collection, Content, Kind};
-use steadfast_state::keyspace::map::Pair;
 use steadfast_state::machine::{State, Stored};
+use steadfast_state::values::collection::{Collection, Content, Kind};
+use steadfast_state::values::map::Pair;
+use steadfast_state::values::zset::Scored;
 use tokio::time::Instant;
 
 use crate::replica::Shard;

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use steadfast_codec::limits;
 use steadfast_state::commands::script::{Script, Stage};
-use steadfast_state::commands::{Failure, FailureKind};
 use steadfast_state::entry::call::ScriptTime;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::entry::{Command, Entry};
+use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::machine::effects::{Effects, ScriptReply};
 use tokio::time::{Instant, timeout, timeout_at};
 

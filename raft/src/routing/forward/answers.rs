@@ -10,7 +10,7 @@ use steadfast_codec::{
     Bytes16, Decode, DecodeError, Encode, Format, LIST32, MILLIS64, Optional, Sink, Source, Via,
     layout, limits,
 };
-use steadfast_state::keyspace::collection::{Collection, Content, Form, Kind};
+use steadfast_state::values::collection::{Collection, Content, Form, Kind};
 
 use crate::node::api::{
     Bound, Consistency, Found, Guarantee, Refusal, ResponseHeader, UnknownOutcome,

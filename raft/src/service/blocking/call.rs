@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_state::commands::Failure;
 use steadfast_state::commands::wait::{Awaited, Wait};
 use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::queues::{QueuePlace, WaitQueues};

@@ -7,8 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, Release, Value};
 
+use super::Operation;
 use super::number::{float, long_float};
-use super::{Failure, FailureKind, Operation};
+use crate::failure::{Failure, FailureKind};
 
 /// A call's remaining arguments.
 #[derive(Debug)]

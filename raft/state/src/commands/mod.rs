@@ -25,18 +25,17 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Release};
 
 use crate::entry::call::{Call, Output};
-pub use crate::failure::{Failure, FailureKind};
+use crate::failure::{Failure, FailureKind};
 
 pub mod args;
 pub mod bloom;
-pub mod context;
 pub mod cost;
 pub mod hash;
 pub mod key;
-pub mod limit;
 pub mod list;
 pub mod number;
 pub mod pattern;
+mod permissions;
 pub(crate) mod request;
 pub mod scan;
 pub mod script;
@@ -49,17 +48,11 @@ pub mod zset;
 #[cfg(test)]
 mod tests;
 
+use crate::context::CallContext;
 use crate::keyspace::{Changes, Edit, Keyspace, View};
 use args::{Args, Arity};
-use context::CallContext;
 use cost::Cost;
 use script::Stage;
-
-/// Redis's error for a key of the wrong type.
-pub const WRONG_TYPE: Failure = Failure::fixed(
-    FailureKind::WrongType,
-    "Operation against a key holding the wrong kind of value",
-);
 
 macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
@@ -374,12 +367,6 @@ pub type Write = Box<dyn FnOnce(&mut Edit<'_>) -> Result<Output, Failure>>;
 
 /// Writes through other operations, which are what is logged.
 pub type Ahead = Box<dyn FnOnce(&mut Stage) -> Result<Output, Failure>>;
-
-impl From<crate::permissions::Denied> for Failure {
-    fn from(denied: crate::permissions::Denied) -> Self {
-        Self::new(FailureKind::NoPermission, denied.to_string())
-    }
-}
 
 impl From<Failure> for Output {
     fn from(failure: Failure) -> Self {

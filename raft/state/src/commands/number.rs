@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::Failure;
+use crate::failure::Failure;
 
 /// Adds decimal numbers. If neither has an exponent, the sum is exact: 0.1 + 0.2 is 0.3.
 pub fn sum(a: &[u8], b: &[u8]) -> Result<String, Failure> {

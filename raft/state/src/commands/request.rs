@@ -3,15 +3,16 @@
 use smallvec::SmallVec;
 use steadfast_codec::types::{Key, Revision, Slot};
 
-use super::context::CallContext;
+use super::run_call;
 use super::string::increment::increment;
-use super::{limit, run_call};
+use crate::context::CallContext;
 use crate::entry::call::Call;
 use crate::entry::namespace::Violation;
 use crate::entry::reply::{AbortReason, KeyResult, VersionedValue, WriteResult};
 use crate::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
 use crate::keyspace::stored::Stored;
 use crate::keyspace::{Changes, Edit, Keyspace};
+use crate::limit;
 
 impl WriteRequest {
     /// Returns all keys that it names.

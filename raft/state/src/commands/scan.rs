@@ -4,14 +4,15 @@
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 
+use super::Read;
 use super::args::{Args, SYNTAX_ERROR, cursor};
-use super::context::VisitBudget;
 use super::hash::Seen;
 use super::pattern::matches;
-use super::{Failure, Read};
+use crate::context::VisitBudget;
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::View;
-use crate::keyspace::map::{Map, Pair};
+use crate::values::map::{Map, Pair};
 
 /// The arguments of all these commands.
 pub const WORDS: &str = "key cursor [MATCH pattern] [COUNT count]";

@@ -19,12 +19,13 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Slot};
 
 use super::args::{Args, NOT_AN_INTEGER, integer};
-use super::context::CallContext;
 use super::cost::Cost;
-use super::{Failure, FailureKind, Keys, Operation, Run, read, run_call};
+use super::{Keys, Operation, Run, read, run_call};
+use crate::context::CallContext;
 use crate::entry::access::Rights;
 use crate::entry::call::{Call, Output, Published, ScriptTime};
 use crate::entry::request::BatchOptions;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::undo::Undo;
 use crate::keyspace::{Changes, Keyspace, View};
 use crate::permissions::{Category, Denied, Permission};

@@ -53,7 +53,7 @@ pub enum WriteResult {
         succeeded: bool,
         /// Whether it is a transaction that changed a key, and so has a revision.
         changed: bool,
-        /// One for each command. A batch that a limit undid has one for all: see [`crate::commands::limit::aborted`].
+        /// One for each command. A batch that a limit undid has one for all: see [`crate::limit::aborted`].
         results: SmallVec<[KeyResult; 1]>,
     },
     /// A condition did not hold, so nothing ran.

@@ -25,7 +25,7 @@ use steadfast_codec::types::Revision;
 use super::event::Effect;
 use super::uses::{Uses, hash};
 use super::{Changes, Keyspace, counted_bytes};
-use crate::commands::context::SeededRng;
+use crate::context::SeededRng;
 use crate::entry::eviction::{Eviction, Order, Policy, Scope};
 use crate::keyspace::stored::Stored;
 

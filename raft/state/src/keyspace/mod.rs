@@ -20,23 +20,20 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, LogTime, Release, Revision, TtlMs, Value};
 
-use self::collection::{Collection, Content};
 use self::stored::{Collected, Collects, Plain, Stored, Typed};
 use self::tree::{ByDeadline, ByKey, Iter, Order, Tree};
 use self::usage::Usage;
-use crate::commands::context::{CallContext, ReplyBudget, SeededRng, VisitBudget};
-use crate::commands::hash::Hash;
-use crate::commands::{Failure, WRONG_TYPE};
+use crate::context::{CallContext, ReplyBudget, SeededRng, VisitBudget};
+use crate::failure::{Failure, WRONG_TYPE};
+use crate::values::collection::{Collection, Content};
+use crate::values::hash::Hash;
 
-pub mod collection;
 pub mod event;
 mod eviction;
-pub mod map;
 pub mod namespaces;
 mod prefix;
 pub mod quota;
 pub mod removals;
-pub mod sequence;
 pub mod sketch;
 pub mod stored;
 pub mod tree;

@@ -17,9 +17,9 @@ use super::uses::{Uses, hash};
 use super::{Changes, Edit, Keyspace};
 use crate::entry::eviction::{Order, Policy, Scope};
 use crate::entry::namespace::{Namespace, Namespaces};
-use crate::keyspace::collection::Content;
 use crate::keyspace::stored::Stored;
 use crate::keyspace::usage::Usage;
+use crate::values::collection::Content;
 
 /// Minimum key count assumed when aging a namespace's counters. It may have very few keys in a shard.
 const AGING_KEYS_MIN: u64 = 16;

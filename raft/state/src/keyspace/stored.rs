@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, Revision, Value};
 
-use super::collection::{Collection, Content, Held, Kind};
-use crate::commands::bloom::Bloom;
-use crate::commands::hash::Hash;
-use crate::commands::list::List;
-use crate::commands::set::Set;
-use crate::commands::stream::Stream;
-use crate::commands::zset::SortedSet;
+use crate::values::bloom::Bloom;
+use crate::values::collection::{Collection, Content, Held, Kind};
+use crate::values::hash::Hash;
+use crate::values::list::List;
+use crate::values::set::Set;
+use crate::values::stream::Stream;
+use crate::values::zset::SortedSet;
 
 /// A key with all that is stored under it. Clones share the allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::event::{Effect, Event};
 use super::sketch::{COUNT_MAX, Decay, Sketch};
 use crate::entry::eviction::Order;
-use crate::keyspace::sequence::Sequence;
+use crate::values::sequence::Sequence;
 
 /// Counters for each key that is stored.
 const COUNTERS_PER_KEY: usize = 8;

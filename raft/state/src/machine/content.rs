@@ -40,13 +40,14 @@ use xxhash_rust::xxh3::Xxh3;
 use super::State;
 use super::meta::Meta;
 use crate::entry::eviction::Policy;
-use crate::keyspace::collection::{Collection, Form, Kind};
 use crate::keyspace::namespaces::Activity;
 use crate::keyspace::removals::Removals;
 use crate::keyspace::sketch::{Page, Sketch};
 use crate::keyspace::stored::Stored;
 use crate::keyspace::uses::Uses;
-use crate::keyspace::{Keyspace, sequence, tree};
+use crate::keyspace::{Keyspace, tree};
+use crate::values::collection::{Collection, Form, Kind};
+use crate::values::sequence;
 
 /// The latest version.
 const CONTENT_VERSION: u8 = 8;

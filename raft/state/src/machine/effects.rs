@@ -16,14 +16,16 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, Slot};
 
 use super::State;
+use crate::commands::fit;
 use crate::commands::script::{Interpreter, KeyScope, SLOW, Stage};
-use crate::commands::{Failure, FailureKind, fit, limit};
 use crate::entry::call::{Call, Output};
 use crate::entry::eviction::EVICTION_BYTES;
 use crate::entry::reply::{CommandResult, KeyResult, Reply, WriteResult};
 use crate::entry::request::{BatchOptions, WriteRequest};
 use crate::entry::{Command, Entry, codec};
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::Changes;
+use crate::limit;
 
 /// The result of running an entry's scripts.
 #[derive(Debug)]

@@ -28,8 +28,8 @@ use std::sync::Arc;
 use steadfast_codec::types::{Epoch, Key, LogTime, Revision, Slot};
 
 use self::meta::Meta;
-use crate::commands::context::CallContext;
 use crate::commands::{self, Looked};
+use crate::context::CallContext;
 use crate::entry::call::Call;
 use crate::entry::eviction::Policy;
 use crate::entry::meta::MetaCommand;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::types::{Key, LogTime, Value};
-use steadfast_state::commands::context::CallContext;
+use steadfast_state::context::CallContext;
 use steadfast_state::keyspace::event::{Effect, Event};
 use steadfast_state::keyspace::{Changes, Keyspace};
 use steadfast_state::machine::{State, Stored};

@@ -37,7 +37,6 @@ use steadfast_codec::types::{
     ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, Release, ReplicaId, Revision, ShardId,
     Slot, TtlMs,
 };
-use steadfast_state::commands::zset::Scored;
 use steadfast_state::commands::{self, Operation};
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::increment::{Increment, IncrementResult, TtlPolicy};
@@ -48,11 +47,12 @@ use steadfast_state::entry::request::{
     BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
 };
 use steadfast_state::entry::{Command, Entry};
-use steadfast_state::keyspace::collection::{Collection, Content};
-use steadfast_state::keyspace::map::Pair;
-use steadfast_state::keyspace::sequence::Item;
 use steadfast_state::machine::meta::{Meta, NodePhase, NodeRecord, OperationRecord};
 use steadfast_state::machine::{NotOwner, State, Stored};
+use steadfast_state::values::collection::{Collection, Content};
+use steadfast_state::values::map::Pair;
+use steadfast_state::values::sequence::Item;
+use steadfast_state::values::zset::Scored;
 
 use crate::codec::any::single;
 use crate::codec::{key, slots, value};
@@ -210,8 +210,11 @@ impl Scripted {
         }
         let now = args.take_key("at").map_or(Ok(self.state.now().0), str::parse)?;
         Ok(
-            match self.state.read(&[call], LogTime(now), commands::context::CallContext::outside(0))
-            {
+            match self.state.read(
+                &[call],
+                LogTime(now),
+                steadfast_state::context::CallContext::outside(0),
+            ) {
                 Ok(Ok(outputs)) => outputs.iter().map(show_output).collect(),
                 Ok(Err(due)) => format!("due at {due}"),
                 Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),

@@ -1,13 +1,13 @@
 //! Transactions and scripts stop at limits, and `WATCH` sees every change.
 
 use steadfast_codec::types::{Key, LogTime, Release, Revision};
-use steadfast_state::commands::limit;
 use steadfast_state::entry::call::{Call, Output};
 use steadfast_state::entry::reply::CommandResult;
 use steadfast_state::entry::request::{
     BatchOptions, Condition, KeyCommand, Predicate, WriteRequest,
 };
 use steadfast_state::entry::{Command, Entry};
+use steadfast_state::limit;
 use steadfast_state::machine::{Applied, State, Stored};
 
 use super::operations::{fill, filled_by, rebuilt};

@@ -5,13 +5,16 @@
 use steadfast_codec::types::{Key, Value};
 
 use super::get::NOT_FOUND;
-use super::{Bloom, CAPACITY_MAX, EXPANSION_MAX, HASHES_MAX, Header, address, is_record};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
 use crate::commands::cost::Cost;
 use crate::commands::number::float;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::bloom::{
+    Bloom, CAPACITY_MAX, EXPANSION_MAX, HASHES_MAX, Header, address, is_record,
+};
 
 pub(crate) const BF_RESERVE: Operation = Operation {
     name: "BF.RESERVE",

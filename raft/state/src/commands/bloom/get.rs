@@ -2,11 +2,11 @@
 
 use steadfast_codec::types::Value;
 
-use super::Bloom;
 use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
+use crate::values::bloom::Bloom;
 
 pub(super) const NOT_FOUND: &str = "not found";
 

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 
 use steadfast_codec::types::{LogTime, Value};
 
-use super::{END_MAX, Hash, Seen};
+use super::Seen;
 use crate::commands::args::{Args, MILLISECOND, Moment, NOT_AN_INTEGER, SECOND, integer};
 use crate::commands::cost::Cost;
 use crate::commands::key::expire::Only;
-use crate::commands::{Failure, FailureKind, Keys, Operation, Read, Run, Write};
+use crate::commands::{Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::{Failure, FailureKind};
 use crate::permissions::Category;
+use crate::values::hash::{END_MAX, Hash};
 
 pub(crate) const HEXPIRE: Operation = Operation {
     name: "HEXPIRE",

@@ -6,12 +6,13 @@ use super::Seen;
 use crate::commands::args::Args;
 use crate::commands::cost::Cost;
 use crate::commands::scan::Names;
-use crate::commands::{Failure, Keys, Operation, Read, Run, scan};
+use crate::commands::{Keys, Operation, Read, Run, scan};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::View;
-use crate::keyspace::map::Pair;
-use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
+use crate::values::map::Pair;
+use crate::values::sequence::Item;
 
 const INSTEAD: &str = "read it in parts with HSCAN";
 

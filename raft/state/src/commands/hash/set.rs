@@ -2,14 +2,15 @@
 
 use steadfast_codec::types::Value;
 
-use super::Hash;
 use crate::commands::args::{Args, integer};
 use crate::commands::cost::Cost;
 use crate::commands::number::{long_float, sum};
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
-use crate::keyspace::sequence::Item;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::hash::Hash;
+use crate::values::sequence::Item;
 
 pub(crate) const HSET: Operation = Operation {
     name: "HSET",

@@ -4,8 +4,9 @@ use steadfast_codec::types::{Key, LogTime};
 
 use crate::commands::args::{Args, MILLISECOND, Moment, SECOND, echoed};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, FailureKind, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::{Failure, FailureKind};
 use crate::keyspace::Edit;
 use crate::permissions::Category;
 

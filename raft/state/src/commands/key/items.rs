@@ -1,13 +1,13 @@
 //! `ITEMS`: paging through any collection, for exports.
 
 use crate::commands::cost::Cost;
-use crate::commands::zset::score_of;
 use crate::commands::{Keys, Operation, Run, number};
 use crate::entry::call::Output;
-use crate::keyspace::collection::Collection;
-use crate::keyspace::map::Pair;
-use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
+use crate::values::collection::Collection;
+use crate::values::map::Pair;
+use crate::values::sequence::Item;
+use crate::values::zset::score_of;
 
 pub(crate) const ITEMS: Operation = Operation {
     name: "ITEMS",

@@ -4,11 +4,11 @@ use crate::commands::args::{SYNTAX_ERROR, integer};
 use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
-use crate::keyspace::collection::Collection;
 use crate::keyspace::counted_bytes;
-use crate::keyspace::map::{Map, Pair};
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;
+use crate::values::collection::Collection;
+use crate::values::map::{Map, Pair};
 
 /// Longest value that Redis embeds in its object header.
 const EMBEDDED_BYTES_MAX: usize = 44;

@@ -4,8 +4,9 @@ use steadfast_codec::types::Key;
 
 use crate::commands::args::{SYNTAX_ERROR, database};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::Edit;
 use crate::permissions::Category;
 

@@ -15,13 +15,14 @@ use steadfast_codec::types::{Key, Slot};
 use crate::commands::args::{Args, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::hash::Seen;
-use crate::commands::list::List;
 use crate::commands::number::float;
-use crate::commands::{Failure, Keys, Operation, Run, WRONG_TYPE};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::{Call, Output};
+use crate::failure::{Failure, WRONG_TYPE};
 use crate::keyspace::View;
-use crate::keyspace::collection::{Collection, Content};
 use crate::permissions::Category;
+use crate::values::collection::{Collection, Content};
+use crate::values::list::List;
 
 pub(crate) const SORT: Operation = Operation {
     name: "SORT",

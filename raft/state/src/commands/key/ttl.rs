@@ -4,8 +4,9 @@ use steadfast_codec::types::LogTime;
 
 use crate::commands::args::Args;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Read, Run};
+use crate::commands::{Keys, Operation, Read, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
 
 /// There is no such key.

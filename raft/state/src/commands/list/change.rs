@@ -1,11 +1,11 @@
 //! Changing lists elsewhere than at their ends.
 
-use super::List;
 use crate::commands::args::{SYNTAX_ERROR, positions};
 use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
 use crate::permissions::Category;
+use crate::values::list::List;
 
 pub(crate) const LSET: Operation = Operation {
     name: "LSET",

@@ -1,11 +1,12 @@
 //! Reading lists.
 
-use super::List;
 use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::list::List;
 
 pub(crate) const LLEN: Operation = Operation {
     name: "LLEN",

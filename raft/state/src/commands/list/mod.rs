@@ -1,28 +1,13 @@
-//! Lists: items in insertion order.
+//! Commands on lists.
 
-use std::ops::{Deref, DerefMut, Range};
-
-use super::Failure;
 use super::args::{Args, SYNTAX_ERROR};
-use crate::keyspace::sequence::{Item, Sequence};
+use crate::failure::Failure;
+use crate::values::list::End;
 
 pub mod change;
 pub mod get;
 pub mod pop;
 pub mod push;
-
-/// Items.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct List(Sequence);
-
-/// An end of a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// The front.
-    Left,
-    /// The back.
-    Right,
-}
 
 impl End {
     /// Takes `LEFT` or `RIGHT`.
@@ -33,52 +18,5 @@ impl End {
             Some(_) => Err(SYNTAX_ERROR),
             None => Err(args.wrong_number()),
         }
-    }
-}
-
-impl List {
-    /// Pushes an item at an end.
-    fn put(&mut self, end: End, item: &[u8]) {
-        match end {
-            End::Left => self.0.insert(0, item),
-            End::Right => self.0.push(item),
-        }
-    }
-
-    /// Returns the index range of up to `count` items at an end.
-    fn at_end(&self, end: End, count: usize) -> Range<usize> {
-        let count = count.min(self.len());
-        match end {
-            End::Left => 0..count,
-            End::Right => self.len() - count..self.len(),
-        }
-    }
-
-    /// Resolves a client's index; negative ones count from the back.
-    fn place(&self, at: i64) -> Option<usize> {
-        let from_end = || self.len().checked_sub(usize::try_from(at.unsigned_abs()).ok()?);
-        let place = if at < 0 { from_end() } else { usize::try_from(at).ok() };
-        place.filter(|place| *place < self.len())
-    }
-
-    /// Returns all items with their indexes, forwards or in reverse.
-    fn from(&self, behind: bool) -> impl Iterator<Item = (usize, Item<'_>)> {
-        let (forwards, backwards) = if behind { (0, self.len()) } else { (self.len(), 0) };
-        let forwards = self.range(0..forwards).enumerate();
-        forwards.chain(self.backwards().take(backwards))
-    }
-}
-
-impl Deref for List {
-    type Target = Sequence;
-
-    fn deref(&self) -> &Sequence {
-        &self.0
-    }
-}
-
-impl DerefMut for List {
-    fn deref_mut(&mut self) -> &mut Sequence {
-        &mut self.0
     }
 }

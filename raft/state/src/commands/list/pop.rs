@@ -2,15 +2,16 @@
 
 use steadfast_codec::types::Key;
 
-use super::{End, List};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer, wait_timeout};
 use crate::commands::cost::Cost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::Edit;
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;
+use crate::values::list::{End, List};
 
 pub(crate) const LPOP: Operation = Operation {
     name: "LPOP",

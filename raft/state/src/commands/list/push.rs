@@ -1,11 +1,12 @@
 //! Pushing items onto lists.
 
-use super::{End, List};
 use crate::commands::args::Args;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::list::{End, List};
 
 pub(crate) const LPUSH: Operation = Operation {
     name: "LPUSH",

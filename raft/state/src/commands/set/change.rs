@@ -1,11 +1,12 @@
 //! Changing sets.
 
-use super::Set;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
-use crate::keyspace::map::Pair;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::map::Pair;
+use crate::values::set::Set;
 
 pub(crate) const SADD: Operation = Operation {
     name: "SADD",

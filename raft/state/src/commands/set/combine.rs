@@ -2,16 +2,17 @@
 
 use steadfast_codec::types::Key;
 
-use super::Set;
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
-use crate::commands::context::{ReplyBudget, VisitBudget};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
+use crate::commands::{Keys, Operation, Read, Run, Write};
+use crate::context::{ReplyBudget, VisitBudget};
 use crate::entry::call::Output;
-use crate::keyspace::collection::Content;
-use crate::keyspace::map::Pair;
-use crate::keyspace::sequence::Item;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::collection::Content;
+use crate::values::map::Pair;
+use crate::values::sequence::Item;
+use crate::values::set::Set;
 
 pub(crate) const SUNION: Operation = Operation {
     name: "SUNION",

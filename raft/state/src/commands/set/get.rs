@@ -1,10 +1,11 @@
 //! Reading sets.
 
-use super::Set;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run, scan};
+use crate::commands::{Keys, Operation, Run, scan};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::set::Set;
 
 pub(crate) const SISMEMBER: Operation = Operation {
     name: "SISMEMBER",

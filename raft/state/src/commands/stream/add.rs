@@ -4,13 +4,14 @@ use std::ops::Range;
 
 use steadfast_codec::limits;
 
-use super::id::{Id, whole};
-use super::{Head, Stream, fits};
 use crate::commands::args::{Args, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::stream::id::{Id, whole};
+use crate::values::stream::{Head, Stream, fits};
 
 pub(crate) const XADD: Operation = Operation {
     name: "XADD",
@@ -144,7 +145,9 @@ impl Wanted {
     fn parse(word: &[u8]) -> Result<Self, Failure> {
         match word {
             b"*" => Ok(Self::Next),
-            [ms @ .., b'-', b'*'] => Ok(Self::At(whole(ms).ok_or(super::id::INVALID)?)),
+            [ms @ .., b'-', b'*'] => {
+                Ok(Self::At(whole(ms).ok_or(crate::values::stream::id::INVALID)?))
+            }
             _ => Ok(Self::This(Id::parse(word, 0)?)),
         }
     }

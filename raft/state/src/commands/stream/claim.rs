@@ -6,14 +6,16 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime};
 
 use super::add::ids;
-use super::group::{Group, Pending, name, no_group};
-use super::id::Id;
-use super::{Entry, INSTEAD, Stream};
+use super::{name, no_group};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
+use crate::commands::{Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::stream::group::{Group, Pending};
+use crate::values::stream::id::Id;
+use crate::values::stream::{Entry, INSTEAD, Stream};
 
 pub(crate) const XACK: Operation = Operation {
     name: "XACK",
@@ -121,7 +123,7 @@ fn pending(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Read, Failure> 
     }
     let (end, count) = (args.bytes()?, args.integer()?);
     let (ids, count) = (Id::range(word, end)?, usize::try_from(count).unwrap_or(0));
-    let consumer = (0 < args.left()).then(|| super::group::name(args)).transpose()?;
+    let consumer = (0 < args.left()).then(|| super::name(args)).transpose()?;
     Ok(Box::new(move |view| {
         let (stream, group) = found(view.find::<Stream>(&key)?, &key, &name)?;
         let (mut room, mut visits, now) = (view.room(), view.visits(), view.now());

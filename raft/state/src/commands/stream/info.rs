@@ -4,17 +4,19 @@ use steadfast_codec::types::LogTime;
 
 use super::add::{NO_SUCH_KEY, PIECE};
 use super::claim::number;
-use super::group::{Consumer, Group, name};
-use super::id::Id;
 use super::manage::no_such_group;
-use super::{Entry, INSTEAD, Stream};
+use super::name;
 use crate::commands::args::Args;
-use crate::commands::context::ReplyBudget;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
+use crate::context::ReplyBudget;
 use crate::entry::call::Output;
-use crate::keyspace::sequence::Item;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::sequence::Item;
+use crate::values::stream::group::{Consumer, Group};
+use crate::values::stream::id::Id;
+use crate::values::stream::{Entry, INSTEAD, Stream};
 
 pub(crate) const XINFO: Operation = Operation {
     name: "XINFO",

@@ -3,15 +3,17 @@
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 
-use super::Stream;
-use super::group::{Group, name};
-use super::id::Id;
+use super::name;
 use crate::commands::args::Args;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, FailureKind, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
-use crate::keyspace::collection::Content;
+use crate::failure::{Failure, FailureKind};
 use crate::permissions::Category;
+use crate::values::collection::Content;
+use crate::values::stream::Stream;
+use crate::values::stream::group::Group;
+use crate::values::stream::id::Id;
 
 pub(crate) const XGROUP: Operation = Operation {
     name: "XGROUP",

@@ -5,14 +5,14 @@
 
 use std::ops::Range;
 
-use super::group::{Group, Pending};
-use super::id::{ID_BYTES, Id};
-use super::{ENTRY, HEAD, Head, PENDING, Stream, TAKEN, is_record};
 use crate::commands::cost::Cost;
 use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
-use crate::keyspace::sequence::Item;
 use crate::permissions::Category;
+use crate::values::sequence::Item;
+use crate::values::stream::group::{Group, Pending};
+use crate::values::stream::id::{ID_BYTES, Id};
+use crate::values::stream::{ENTRY, HEAD, Head, PENDING, Stream, TAKEN, is_record};
 
 pub(crate) const XLOAD: Operation = Operation {
     name: "XLOAD",

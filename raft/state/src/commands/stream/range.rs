@@ -1,12 +1,13 @@
 //! Reading the entries of a stream.
 
-use super::id::Id;
-use super::{INSTEAD, Stream};
 use crate::commands::args::{Args, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Read, Run};
+use crate::commands::{Keys, Operation, Read, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::stream::id::Id;
+use crate::values::stream::{INSTEAD, Stream};
 
 pub(crate) const XLEN: Operation = Operation {
     name: "XLEN",

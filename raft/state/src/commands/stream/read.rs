@@ -8,17 +8,19 @@ use std::ops::Range;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime};
 
-use super::group::{Group, Pending, name, no_group};
-use super::id::Id;
-use super::{Entry, INSTEAD, Stream};
+use super::{name, no_group};
 use crate::commands::args::{Args, SYNTAX_ERROR};
-use crate::commands::context::ReplyBudget;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
+use crate::context::ReplyBudget;
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::Edit;
 use crate::keyspace::stored::Typed;
 use crate::permissions::Category;
+use crate::values::stream::group::{Group, Pending};
+use crate::values::stream::id::Id;
+use crate::values::stream::{Entry, INSTEAD, Stream};
 
 pub(crate) const XREAD: Operation = Operation {
     name: "XREAD",

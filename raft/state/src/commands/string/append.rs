@@ -2,8 +2,9 @@
 
 use super::{extended, replace};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, limit};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
+use crate::limit;
 use crate::permissions::Category;
 
 pub(crate) const APPEND: Operation = Operation {

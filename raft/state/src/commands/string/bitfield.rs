@@ -4,8 +4,9 @@ use super::bits::check_offset;
 use super::{extended, replace};
 use crate::commands::args::{Args, SYNTAX_ERROR, integer};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::stored::Plain;
 use crate::permissions::Category;
 

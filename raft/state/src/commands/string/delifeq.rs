@@ -24,9 +24,10 @@ pub const DELIFEQ: Operation = Operation {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::context::CallContext;
-    use crate::commands::{Operation, WRONG_TYPE, run_call};
+    use crate::commands::{Operation, run_call};
+    use crate::context::CallContext;
     use crate::entry::call::{Call, Output};
+    use crate::failure::WRONG_TYPE;
     use crate::keyspace::{Changes, Keyspace};
 
     #[test]

@@ -6,8 +6,9 @@ use steadfast_codec::limits;
 use super::range;
 use crate::commands::args::Args;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Read, Run};
+use crate::commands::{Keys, Operation, Read, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;
 

@@ -2,8 +2,9 @@
 
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::stored::Plain;
 use crate::permissions::Category;
 

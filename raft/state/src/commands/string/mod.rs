@@ -16,10 +16,10 @@ pub mod set;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Value};
 
-use super::Failure;
-use crate::commands::limit;
+use crate::failure::Failure;
 use crate::keyspace::Edit;
 use crate::keyspace::stored::Stored;
+use crate::limit;
 
 /// Stores another value under a key, which keeps its deadline.
 fn replace(edit: &mut Edit<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {

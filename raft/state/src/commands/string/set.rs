@@ -4,8 +4,9 @@ use steadfast_codec::types::{Key, Value};
 
 use crate::commands::args::{Args, MILLISECOND, Moment, SECOND, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::Edit;
 use crate::keyspace::stored::Stored;
 use crate::permissions::Category;

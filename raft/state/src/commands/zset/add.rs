@@ -2,13 +2,15 @@
 
 use steadfast_codec::types::{Key, Value};
 
-use super::{SortedSet, number};
+use super::number;
 use crate::commands::args::{Args, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::number::float;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::zset::SortedSet;
 
 pub(crate) const ZADD: Operation = Operation {
     name: "ZADD",

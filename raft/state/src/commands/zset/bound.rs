@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::SortedSet;
-use crate::commands::Failure;
 use crate::commands::number::nearest;
+use crate::failure::Failure;
+use crate::values::zset::SortedSet;
 
 /// A range bound.
 #[derive(Clone, Debug, PartialEq)]

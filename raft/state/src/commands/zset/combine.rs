@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 
 use steadfast_codec::types::Key;
 
-use super::{SortedSet, list, score_of};
+use super::list;
 use crate::commands::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR};
-use crate::commands::context::VisitBudget;
 use crate::commands::cost::Cost;
 use crate::commands::number::float;
-use crate::commands::set::Set;
 use crate::commands::set::combine::limit;
-use crate::commands::{Failure, Keys, Operation, Read, Run, WRONG_TYPE, Write};
+use crate::commands::{Keys, Operation, Read, Run, Write};
+use crate::context::VisitBudget;
 use crate::entry::call::Output;
-use crate::keyspace::collection::Content;
-use crate::keyspace::map::Map;
+use crate::failure::{Failure, WRONG_TYPE};
 use crate::keyspace::stored::{Stored, Typed};
 use crate::permissions::Category;
+use crate::values::collection::Content;
+use crate::values::map::Map;
+use crate::values::set::Set;
+use crate::values::zset::{SortedSet, score_of};
 
 pub(crate) const ZUNION: Operation = Operation {
     name: "ZUNION",

@@ -19,15 +19,16 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, Value};
 
 use super::add::{Only, ZADD, write};
-use super::{Scored, SortedSet};
 use crate::commands::args::{Args, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::key::delete::DEL;
 use crate::commands::number::{self, float};
-use crate::commands::{Failure, Keys, Operation, Read, Run};
+use crate::commands::{Keys, Operation, Read, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::View;
 use crate::permissions::Category;
+use crate::values::zset::{Scored, SortedSet};
 
 pub(crate) const GEOADD: Operation = Operation {
     name: "GEOADD",
@@ -585,7 +586,7 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::context::SeededRng;
+    use crate::context::SeededRng;
 
     fn place(longitude: f64, latitude: f64) -> Place {
         Place { longitude, latitude }

@@ -1,12 +1,14 @@
 //! Reading sorted sets, member by member.
 
-use super::{SortedSet, number, score_of};
+use super::number;
 use crate::commands::args::Args;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Read, Run, scan};
+use crate::commands::{Keys, Operation, Read, Run, scan};
 use crate::entry::call::Output;
-use crate::keyspace::map::Pair;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::map::Pair;
+use crate::values::zset::{SortedSet, score_of};
 
 pub(crate) const ZSCORE: Operation = Operation {
     name: "ZSCORE",

@@ -4,13 +4,15 @@ use std::ops::Range;
 
 use steadfast_codec::types::Key;
 
-use super::{SortedSet, list};
+use super::list;
 use crate::commands::args::{Args, SYNTAX_ERROR, wait_timeout};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run, Write};
+use crate::commands::{Keys, Operation, Run, Write};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::Edit;
 use crate::permissions::Category;
+use crate::values::zset::SortedSet;
 
 pub(crate) const ZPOPMIN: Operation = Operation {
     name: "ZPOPMIN",

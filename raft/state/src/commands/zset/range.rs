@@ -5,13 +5,15 @@ use std::ops::Range;
 use steadfast_codec::types::Release;
 
 use super::bound::{self, Bound, Name};
-use super::{SortedSet, list};
+use super::list;
 use crate::commands::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Read, Run, Write};
+use crate::commands::{Keys, Operation, Read, Run, Write};
 use crate::entry::call::Output;
-use crate::keyspace::collection::Content;
+use crate::failure::Failure;
 use crate::permissions::Category;
+use crate::values::collection::Content;
+use crate::values::zset::SortedSet;
 
 pub(crate) const ZRANGE: Operation = Operation {
     name: "ZRANGE",

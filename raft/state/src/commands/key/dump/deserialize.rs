@@ -12,13 +12,14 @@ use steadfast_rdb::{
 };
 
 use super::serialize::RDB_TYPE_BLOOM;
-use crate::commands::hash::END_MAX;
 use crate::commands::number::float;
-use crate::commands::stream::group::{Group, Pending};
-use crate::commands::stream::id::Id;
-use crate::commands::stream::{Stream, fits};
-use crate::commands::{Failure, limit};
-use crate::keyspace::collection::{Collection, Content};
+use crate::failure::Failure;
+use crate::limit;
+use crate::values::collection::{Collection, Content};
+use crate::values::hash::END_MAX;
+use crate::values::stream::group::{Group, Pending};
+use crate::values::stream::id::Id;
+use crate::values::stream::{Stream, fits};
 
 /// The latest version whose values are known to be the same.
 const RDB_VERSION_MAX: u16 = 12;

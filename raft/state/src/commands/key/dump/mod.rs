@@ -6,8 +6,9 @@ use self::deserialize::deserialize;
 use self::serialize::serialize;
 use crate::commands::args::{MILLISECOND, Moment, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::counted_bytes;
 use crate::permissions::Category;
 

@@ -7,13 +7,13 @@ use steadfast_rdb::DumpPayload;
 use steadfast_rdb::encode::{ListpackBuilder, put_length, put_string};
 use steadfast_rdb::types::*;
 
-use crate::commands::hash::Hash;
-use crate::commands::stream::Stream;
-use crate::commands::stream::group::Group;
-use crate::commands::stream::id::Id;
-use crate::commands::zset::Scored;
-use crate::keyspace::collection::{Collection, Content};
-use crate::keyspace::map::Pair;
+use crate::values::collection::{Collection, Content};
+use crate::values::hash::Hash;
+use crate::values::map::Pair;
+use crate::values::stream::Stream;
+use crate::values::stream::group::Group;
+use crate::values::stream::id::Id;
+use crate::values::zset::Scored;
 
 /// What Redis 5 writes: every later one reads it.
 const RDB_VERSION: u16 = 9;

@@ -9,18 +9,19 @@ use steadfast_rdb::DumpPayload;
 use steadfast_rdb::types::RDB_TYPE_STREAM_LISTPACKS;
 
 use super::*;
-use crate::commands::bloom::Bloom;
-use crate::commands::hash::Hash;
-use crate::commands::list::List;
 use crate::commands::number::float;
-use crate::commands::set::Set;
-use crate::commands::stream::Stream;
-use crate::commands::stream::group::Pending;
-use crate::commands::stream::id::Id;
-use crate::commands::zset::SortedSet;
-use crate::commands::{Failure, limit};
-use crate::keyspace::collection::{Collection, Content};
+use crate::failure::Failure;
 use crate::keyspace::stored::Stored;
+use crate::limit;
+use crate::values::bloom::Bloom;
+use crate::values::collection::{Collection, Content};
+use crate::values::hash::Hash;
+use crate::values::list::List;
+use crate::values::set::Set;
+use crate::values::stream::Stream;
+use crate::values::stream::group::Pending;
+use crate::values::stream::id::Id;
+use crate::values::zset::SortedSet;
 
 fn bytes(hex: &str) -> Vec<u8> {
     let digits = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16));

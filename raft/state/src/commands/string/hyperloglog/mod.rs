@@ -5,8 +5,9 @@ use steadfast_codec::types::Key;
 use self::sketch::Sketch;
 use super::replace;
 use crate::commands::cost::Cost;
-use crate::commands::{Failure, Keys, Operation, Run};
+use crate::commands::{Keys, Operation, Run};
 use crate::entry::call::Output;
+use crate::failure::Failure;
 use crate::keyspace::View;
 use crate::permissions::Category;
 

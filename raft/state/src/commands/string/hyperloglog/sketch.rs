@@ -15,7 +15,7 @@
 
 use std::f64::consts::LN_2;
 
-use crate::commands::{Failure, FailureKind};
+use crate::failure::{Failure, FailureKind};
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
@@ -226,7 +226,7 @@ fn murmur64a(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::context::SeededRng;
+    use crate::context::SeededRng;
 
     fn sketch(numbers: std::ops::Range<u32>) -> Sketch {
         let mut sketch = Sketch::default();

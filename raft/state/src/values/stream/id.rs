@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use steadfast_codec::types::LogTime;
 
-use crate::commands::Failure;
 use crate::entry::call::Output;
+use crate::failure::Failure;
 
 /// Redis's error for an invalid id.
 pub const INVALID: Failure =

@@ -8,12 +8,13 @@ use steadfast_codec::{Decode, DecodeError, Encode, Sink, Source, layout};
 
 use super::map::Pair;
 use super::sequence::{Item, Sequence};
-use crate::commands::bloom::{self, Bloom};
-use crate::commands::hash::{END_MAX, Hash};
-use crate::commands::list::List;
-use crate::commands::set::Set;
-use crate::commands::stream::{self, Stream};
-use crate::commands::zset::{Scored, SortedSet};
+use super::{bloom, stream};
+use crate::values::bloom::Bloom;
+use crate::values::hash::{END_MAX, Hash};
+use crate::values::list::List;
+use crate::values::set::Set;
+use crate::values::stream::Stream;
+use crate::values::zset::{Scored, SortedSet};
 
 /// The accounted overhead of a collection and of each item: the sizes of the structures that hold them.
 const OVERHEAD_BYTES: u64 = 160;

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 
 use steadfast_codec::limits;
 
-use crate::commands::{Failure, limit};
 use crate::entry::call::Output;
 use crate::entry::request::{BatchOptions, RequestMode};
+use crate::failure::Failure;
+use crate::limit;
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

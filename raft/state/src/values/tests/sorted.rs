@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::commands::zset::SortedSet;
-use crate::keyspace::map::{FEW, Map, Pair};
-use crate::keyspace::sequence::Item;
+use crate::values::map::{FEW, Map, Pair};
+use crate::values::sequence::Item;
+use crate::values::zset::SortedSet;
 
 fn random() -> StdRng {
     let seed = crate::seed();

@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::keyspace::sequence::{Child, Item, LEAF_BYTES, Node, Sequence, WIDTH};
+use crate::values::sequence::{Child, Item, LEAF_BYTES, Node, Sequence, WIDTH};
 
 /// Checks invariants 1 to 3 of a subtree. Returns how many entries it has, and how deep it is.
 fn check(node: &Node, is_root: bool) -> (usize, u32) {

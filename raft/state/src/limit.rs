@@ -1,7 +1,7 @@
 //! Errors of limits that Redis does not have, and how they [undo a transaction](FailureKind::is_limit).
 
-use crate::commands::{Failure, FailureKind};
 use crate::entry::call::Output;
+use crate::failure::{Failure, FailureKind};
 
 pub(crate) const STRING: Failure =
     Failure::fixed(FailureKind::Limit, "string exceeds maximum allowed size (proto-max-bulk-len)");

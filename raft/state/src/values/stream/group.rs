@@ -2,22 +2,20 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use bytes::{Buf, BufMut, Bytes};
-use steadfast_codec::limits;
-use steadfast_codec::types::{Key, LogTime};
+use bytes::{Buf, BufMut};
+use steadfast_codec::types::LogTime;
 
 use super::id::{ID_BYTES, Id};
-use super::{CONSUMER, GROUP, Head, PENDING, Stream, TAKEN};
-use crate::commands::args::Args;
-use crate::commands::context::VisitBudget;
-use crate::commands::{Failure, FailureKind};
-use crate::keyspace::map::{put_text, text_at};
-use crate::keyspace::sequence::Item;
+use crate::context::VisitBudget;
+use crate::failure::Failure;
+use crate::values::map::{put_text, text_at};
+use crate::values::sequence::Item;
+use crate::values::stream::{CONSUMER, GROUP, Head, PENDING, Stream, TAKEN};
 
 /// A group.
 #[derive(Clone, Copy, Debug)]
 pub struct Group {
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// The last delivered id.
     pub last: Id,
     /// How many entries it has read since the stream began, if that is known.
@@ -63,29 +61,13 @@ impl Consumer {
 }
 
 impl Pending {
-    pub(super) fn of(mut value: &[u8]) -> Self {
+    pub(crate) fn of(mut value: &[u8]) -> Self {
         Self {
             consumer: value.get_u64(),
             delivered_at: LogTime(value.get_u64()),
             times: value.get_u64(),
         }
     }
-}
-
-/// Parses the name of a group or a consumer. Names are stored and compared more often than any value.
-pub(super) fn name(args: &mut Args<'_>) -> Result<Bytes, Failure> {
-    let (name, most) = (args.bytes()?.clone(), limits::KEY_BYTES_MAX);
-    if most < name.len() {
-        let why = format!("the name of a group or a consumer has at most {most} bytes");
-        return Err(Failure::limit(why));
-    }
-    Ok(name)
-}
-
-/// Returns the error for a missing group.
-pub(super) fn no_group(key: &Key, group: &[u8]) -> Failure {
-    let (key, group) = (String::from_utf8_lossy(key.as_bytes()), String::from_utf8_lossy(group));
-    Failure::new(FailureKind::NoGroup, format!("No such key '{key}' or consumer group '{group}'"))
 }
 
 /// Returns the prefix of a record that is keyed by name.
@@ -132,7 +114,7 @@ impl Stream {
         group
     }
 
-    pub(super) fn set_group(&mut self, name: &[u8], group: Group) {
+    pub(crate) fn set_group(&mut self, name: &[u8], group: Group) {
         let mut record = named(GROUP, &[], name);
         let place = record.len();
         record.put_u64(group.number);
@@ -142,7 +124,7 @@ impl Stream {
     }
 
     /// Removes a group with all that it has.
-    pub(super) fn remove_group(&mut self, name: &[u8], group: Group) {
+    pub(crate) fn remove_group(&mut self, name: &[u8], group: Group) {
         let consumers: Vec<_> = self.consumers(group).into_iter().map(|(_, it)| it).collect();
         for consumer in consumers {
             self.0.remove(self.with(&numbered(TAKEN, consumer.number)));
@@ -180,7 +162,7 @@ impl Stream {
     }
 
     /// Removes a consumer and its pending entries. Returns their number.
-    pub(super) fn remove_consumer(
+    pub(crate) fn remove_consumer(
         &mut self,
         group: Group,
         name: &[u8],
@@ -201,7 +183,7 @@ impl Stream {
     }
 
     /// Returns a pending entry of the group.
-    pub(super) fn pending_entry(&self, group: Group, id: Id) -> Option<Pending> {
+    pub(crate) fn pending_entry(&self, group: Group, id: Id) -> Option<Pending> {
         let place = [&numbered(PENDING, group.number), &id.to_bytes()[..]].concat();
         self.0.find(&place).1.map(|record| Pending::of(&record.bytes()[place.len()..]))
     }
@@ -251,7 +233,7 @@ impl Stream {
     }
 
     /// Acknowledges an entry. Returns whether it was pending.
-    pub(super) fn acknowledge(&mut self, group: Group, id: Id) -> bool {
+    pub(crate) fn acknowledge(&mut self, group: Group, id: Id) -> bool {
         let Some(pending) = self.pending_entry(group, id) else { return false };
         for number in [numbered(PENDING, group.number), numbered(TAKEN, pending.consumer)] {
             self.0.remove(self.with(&[&number, &id.to_bytes()[..]].concat()));
@@ -260,7 +242,7 @@ impl Stream {
     }
 
     /// Inserts or replaces the record of a group or a consumer.
-    pub(super) fn settle_named(&mut self, record: &[u8]) {
+    pub(crate) fn settle_named(&mut self, record: &[u8]) {
         let name = text_at(record, if record[0] == GROUP { 1 } else { 9 });
         self.0.settle(record, name.end);
     }
@@ -293,13 +275,13 @@ impl Stream {
     }
 
     /// Whether entries after this one were deleted, other than the oldest.
-    pub(super) fn has_gaps(&self, from: Id) -> bool {
+    pub(crate) fn has_gaps(&self, from: Id) -> bool {
         let deleted = self.head().deleted;
         !self.is_empty() && deleted != Id::ZERO && from <= deleted
     }
 
     /// Returns how many entries a group has yet to read, if Redis's method can compute that.
-    pub(super) fn lag(&self, group: Group) -> Option<u64> {
+    pub(crate) fn lag(&self, group: Group) -> Option<u64> {
         let added = self.head().added;
         let read = group.read.filter(|_| !self.has_gaps(group.last));
         let read = read.or_else(|| self.read_upto(group.last));

@@ -1,0 +1,237 @@
+//! Bloom filters: "certainly not added" or "probably added", for some two bytes an item.
+//!
+//! A filter is a stack of layers. New items go into the last; when that is at its capacity, a larger one with half its
+//! error rate follows. A layer is cut into blocks, and all bits of an item lie in one block. Blocks are records of a
+//! [`Sequence`], and exist from their first bit on.
+//!
+//! ```text
+//!   header   0 u64 | capacity u64 | expansion u16 | hashes u8 | items u64                  big-endian
+//!   block    layer u16, from 1 | index u48 | bits
+//! ```
+//!
+//! The first eight bytes of a record are its address. The layers follow from the header by integer arithmetic. The
+//! constants here are part of the format: replicas must agree on them.
+//!
+//! # Invariants
+//!
+//! 1. An item that was added is always found. Others are found no more often than the error rate says.
+//! 2. Creating a filter writes the header. Adding an item writes the header and one block.
+//! 3. A stored filter begins with a valid header, and no block is empty.
+
+#[cfg(test)]
+mod tests;
+
+use bytes::{Buf, BufMut};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::sequence::{Item, Sequence};
+use crate::context::SeededRng;
+use crate::failure::Failure;
+
+const ADDRESS_BYTES: usize = 8;
+
+const INDEX_BITS: u32 = 48;
+
+/// Largest block: two fit into a leaf.
+const BLOCK_BYTES_MAX: u64 = 1_000;
+
+/// Smallest block. In fewer bytes the error rate would depend on luck.
+const BLOCK_BYTES_MIN: u64 = 64;
+
+/// Largest capacity of the first layer, and largest factor from one layer to the next, as in Redis.
+pub(crate) const CAPACITY_MAX: u64 = 1 << 30;
+
+pub(crate) const EXPANSION_MAX: u16 = 1 << 15;
+
+/// Largest capacity of any layer.
+const LAYER_CAPACITY_MAX: u64 = 1 << 40;
+
+/// Most layers. A lookup reads a block of each.
+const LAYERS_MAX: u8 = 64;
+
+/// Most bits that an item sets: its hash has no more.
+pub(crate) const HASHES_MAX: u8 = 64;
+
+/// A Bloom filter.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bloom(Sequence);
+
+/// A filter's parameters, and how full it is.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
+    /// Of the first layer.
+    pub(crate) capacity: u64,
+    /// By what factor each layer is larger than the one before. 0: there is only one.
+    pub(crate) expansion: u16,
+    /// The error rate of the whole filter is 2 to the minus this.
+    pub(crate) hashes: u8,
+    pub(crate) items: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layer {
+    number: u8,
+    capacity: u64,
+    /// How many bits an item sets.
+    hashes: u8,
+}
+
+impl Header {
+    /// Redis's defaults: 100 items, at an error rate below 1 %.
+    pub(crate) const DEFAULT: Self = Self { capacity: 100, expansion: 2, hashes: 7, items: 0 };
+
+    fn decode(record: &[u8]) -> Option<Self> {
+        let mut input = record.strip_prefix(&[0; ADDRESS_BYTES])?;
+        let header = Self {
+            capacity: input.try_get_u64().ok().filter(|it| (1..=CAPACITY_MAX).contains(it))?,
+            expansion: input.try_get_u16().ok().filter(|it| *it <= EXPANSION_MAX)?,
+            hashes: input.try_get_u8().ok().filter(|it| (1..=HASHES_MAX).contains(it))?,
+            items: input.try_get_u64().ok()?,
+        };
+        (input.is_empty() && header.items <= header.total_capacity()).then_some(header)
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let mut record = vec![0; ADDRESS_BYTES];
+        record.put_u64(self.capacity);
+        record.put_u16(self.expansion);
+        record.put_u8(self.hashes);
+        record.put_u64(self.items);
+        record
+    }
+
+    /// Returns the layers that its items need: at least one, and no more than it may have.
+    pub(crate) fn layers(self) -> impl Iterator<Item = Layer> {
+        // The error rates of a filter that scales are a half, a quarter and so on of the whole.
+        let hashes = HASHES_MAX.min(self.hashes + u8::from(self.expansion != 0));
+        let mut left = self.items;
+        let first = Layer { number: 1, capacity: self.capacity, hashes };
+        std::iter::successors(Some(first), move |last| {
+            left = left.saturating_sub(last.capacity);
+            (0 < left && self.expansion != 0 && last.number < LAYERS_MAX).then(|| Layer {
+                number: last.number + 1,
+                capacity: LAYER_CAPACITY_MAX.min(last.capacity * u64::from(self.expansion)),
+                hashes: HASHES_MAX.min(last.hashes + 1),
+            })
+        })
+    }
+
+    pub(crate) fn total_capacity(self) -> u64 {
+        self.layers().map(|layer| layer.capacity).sum()
+    }
+}
+
+impl Layer {
+    /// Returns the number of its blocks, and the bytes of each.
+    fn blocks(self) -> (usize, usize) {
+        // A plain filter needs 1.44 k bits an item. 1.5 k + k^2 / 128 makes up for blocks that fill unevenly.
+        let hashes = u64::from(self.hashes);
+        let bytes = (self.capacity * hashes * (192 + hashes)).div_ceil(128 * 8);
+        let size = |number| usize::try_from(number).expect("a capacity is bounded");
+        (size(bytes.div_ceil(BLOCK_BYTES_MAX)), size(bytes.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX)))
+    }
+
+    /// Returns the address of an item's block, and the generator of its bits there.
+    fn locate(self, item: &[u8]) -> ([u8; ADDRESS_BYTES], SeededRng) {
+        let mut hash = SeededRng::new(xxh3_64_with_seed(item, self.number.into()));
+        let index = hash.below(self.blocks().0) as u64;
+        ((u64::from(self.number) << INDEX_BITS | index).to_be_bytes(), hash)
+    }
+
+    /// Returns the offset and the mask of each bit of an item, in a record of `len` bytes.
+    fn bits(self, mut hash: SeededRng, len: usize) -> impl Iterator<Item = (usize, u8)> {
+        let bits = (0..self.hashes).map(move |_| hash.below((len - ADDRESS_BYTES) * 8));
+        bits.map(|bit| (ADDRESS_BYTES + bit / 8, 1 << (bit % 8)))
+    }
+}
+
+impl Bloom {
+    /// Returns its header and its blocks.
+    pub fn records(&self) -> &Sequence {
+        &self.0
+    }
+
+    /// Returns and clears the changed flag.
+    pub fn take_changed(&mut self) -> bool {
+        self.0.take_changed()
+    }
+
+    /// Appends a record. Returns whether it is valid and in order.
+    pub fn load(&mut self, record: &[u8]) -> bool {
+        let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
+        let is_next = |at| last.map_or(at == 0, |last| address(last.bytes()) < at);
+        let is_valid = is_record(record) && is_next(address(record));
+        if is_valid {
+            self.put(record);
+        }
+        is_valid
+    }
+
+    /// Returns up to `count` records from an address on, within about `bytes`, and the next address: 0 at the end.
+    pub fn part(&self, from: u64, count: usize, bytes: usize) -> (Vec<Item<'_>>, u64) {
+        let fitting = usize::try_from(bytes as u64 / BLOCK_BYTES_MAX).unwrap_or(count);
+        let mut records = self.0.range(self.0.find(&from.to_be_bytes()).0..self.0.len());
+        let part = records.by_ref().take(count.min(fitting).max(1)).collect();
+        (part, records.next().map_or(0, |next| address(next.bytes())))
+    }
+
+    pub(crate) fn put(&mut self, record: &[u8]) {
+        self.0.settle(record, ADDRESS_BYTES);
+    }
+
+    /// Gives it this header, unless it has one. Returns whether it is new.
+    pub(crate) fn create(&mut self, header: Header) -> bool {
+        let is_new = self.0.is_empty();
+        if is_new {
+            self.put(&header.encode());
+        }
+        is_new
+    }
+
+    pub(crate) fn header(&self) -> Header {
+        self.0.get(0).and_then(|first| Header::decode(first.bytes())).expect("invariant 3")
+    }
+
+    pub(crate) fn contains(&self, item: &[u8]) -> bool {
+        self.header().layers().any(|layer| {
+            let (address, hash) = layer.locate(item);
+            let Some(block) = self.0.find(&address).1.map(Item::bytes) else { return false };
+            layer.bits(hash, block.len()).all(|(at, mask)| block[at] & mask != 0)
+        })
+    }
+
+    /// Adds an item, and returns whether it is new.
+    pub(crate) fn add(&mut self, item: &[u8]) -> Result<bool, Failure> {
+        if self.contains(item) {
+            return Ok(false);
+        }
+        let mut header = self.header();
+        header.items += 1;
+        if header.total_capacity() < header.items {
+            return Err(match header.expansion {
+                0 => "non scaling filter is full".into(),
+                _ => Failure::from(format!("filter is full: it has {LAYERS_MAX} sub-filters")),
+            });
+        }
+        let layer = header.layers().last().expect("there is at least one");
+        let (address, hash) = layer.locate(item);
+        let empty = || [&address[..], &vec![0; layer.blocks().1]].concat();
+        let mut block = self.0.find(&address).1.map_or_else(empty, |it| it.bytes().to_vec());
+        layer.bits(hash, block.len()).for_each(|(at, mask)| block[at] |= mask);
+        self.put(&block);
+        self.put(&header.encode());
+        Ok(true)
+    }
+}
+
+/// Whether these bytes are a header or a block.
+pub fn is_record(record: &[u8]) -> bool {
+    let bytes = record.len().saturating_sub(ADDRESS_BYTES) as u64;
+    let is_block = (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&bytes)
+        && (1..=LAYERS_MAX.into()).contains(&(address(record) >> INDEX_BITS));
+    is_block || Header::decode(record).is_some()
+}
+
+pub(crate) fn address(mut record: &[u8]) -> u64 {
+    record.get_u64()
+}

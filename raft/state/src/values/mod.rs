@@ -1,0 +1,14 @@
+//! The types of values, as they are stored. What commands do with them is in [`crate::commands`].
+
+pub mod bloom;
+pub mod collection;
+pub mod hash;
+pub mod list;
+pub mod map;
+pub mod sequence;
+pub mod set;
+pub mod stream;
+pub mod zset;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,4 @@
+//! Sequences and sorted sets against simple models.
+
+pub(crate) mod sequence;
+pub(crate) mod sorted;
